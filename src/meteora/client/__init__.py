@@ -1,8 +1,8 @@
-"""The clients of a Meteora cluster: one for asyncio, and its blocking twin for threads.
+"""The clients of a Meteora cluster: an asyncio client, and a blocking client for threads.
 
-They connect to KV addresses only. `core` decides for both, without I/O, and `net` sends and receives. `aio` has the
-requests of the asyncio client, and `_generated` their blocking twins. `recipes` has watches, leases and locks once, for
-asyncio; the blocking client runs them in a thread.
+Both connect to KV addresses only. `core` holds their shared logic, without I/O, and `net` holds the connections. `aio`
+implements the asyncio client's requests, and `_generated` is the blocking code generated from it. `recipes` implements
+watches, leases and locks for asyncio; the blocking client runs them in a background thread.
 """
 
 from meteora.client._generated.client import Client

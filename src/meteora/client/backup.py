@@ -1,4 +1,4 @@
-"""The parts of a backup, and the check that they are complete."""
+"""Backup chunks and checksum verification."""
 
 import hashlib
 from typing import Final, NamedTuple
@@ -6,29 +6,29 @@ from typing import Final, NamedTuple
 from meteora.errors import BackupDamaged
 
 DIGEST_BYTES: Final = hashlib.sha256().digest_size
-"""A backup file ends with the SHA-256 of all that is before it."""
+"""Size in bytes of the SHA-256 digest at the end of a backup file. The digest covers all preceding bytes."""
 
 
 class BackupPart(NamedTuple):
-    """The next bytes of a backup file, and its progress."""
+    """A chunk of a backup file, with the backup's progress."""
 
     data: bytes
     records: int
-    """Records so far, with this part."""
+    """Number of records so far, including this chunk."""
     estimated_records: int
-    """Estimated number of all records."""
+    """Estimated total number of records."""
 
 
 class BackupCheck:
-    """Checks the checksum of a backup file while it arrives."""
+    """An incremental checksum verifier for a streamed backup file."""
 
     def __init__(self) -> None:
         self._digest = hashlib.sha256()
         self._held_back = b""
-        """The last bytes so far. At the end of the file, they are the digest of all others."""
+        """The last bytes received, not yet hashed. At the end of the file, they are the digest."""
 
     def take(self, data: bytes) -> None:
-        """Take the next bytes."""
+        """Process the next chunk."""
         both = self._held_back + data
         self._digest.update(both[:-DIGEST_BYTES])
         self._held_back = both[-DIGEST_BYTES:]

@@ -1,7 +1,7 @@
-"""The status of a cluster as plain data, from the answers of its nodes.
+"""The cluster status as plain data, built from the nodes' status responses.
 
-Nodes may disagree for a while: a node without contact to the others keeps its last view. The members are those of the
-newest view among the answers; the facts about a member are from that member itself.
+Nodes may disagree temporarily, because a partitioned node keeps its last view. The member list comes from the newest
+view among the responses. Each member's progress and disk space come from its own response.
 """
 
 from collections.abc import Iterable, Mapping
@@ -22,7 +22,7 @@ class NodeRoom:
     stored_bytes: int
     """Approximate size of the data. Recently deleted data still counts."""
     quota_bytes: int
-    """0: none."""
+    """Storage quota in bytes; 0 if there is none."""
     free_bytes: int
     """Free bytes on its disk; 0 if the node does not measure it."""
     min_free_bytes: int
@@ -42,7 +42,7 @@ class NodeProgress:
     level: int
     """The feature level that all members support, as of the node's applied log; see docs/operations/upgrades.md."""
     differing: tuple[int, ...]
-    """Members whose state differs from this node's. One of them has not applied the log correctly."""
+    """Ids of members whose state has diverged from this node's. One side has applied the log incorrectly."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,22 +51,22 @@ class MemberStatus:
 
     node_id: int
     role: MemberRole
-    """The role that the node reports; "unreachable" if it did not answer."""
+    """The node's role; "unreachable" if it did not respond."""
     is_voter: bool
-    """Whether the member counts for a majority; a learner does not."""
+    """Whether the member counts toward the quorum. False for a learner."""
     kv_address: str
-    """host:port, as the node advertises it."""
+    """The advertised client address, as host:port."""
     raft_address: str
     progress: NodeProgress | None
-    """None if the node did not answer."""
+    """Log position; None if the node did not respond."""
     room: NodeRoom | None
-    """Disk space; None if the node did not answer, or runs a release that does not report it."""
+    """Disk space; None if the node did not respond, or runs a release that does not report it."""
     name: str = ""
     """The node's `--name`; empty without one."""
     is_up: bool | None = None
-    """Whether the node has answered, or one that has is connected to it; None if those nodes don't say."""
+    """Whether the node responded or a responding peer is connected to it; None if unknown."""
     failure: str = ""
-    """Why the node gave no answer at `kv_address`; empty if it has answered."""
+    """The reason the status request to `kv_address` failed; empty if the node responded."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -76,7 +76,7 @@ class ClusterStatus:
     cluster_id: str
     """16 hexadecimal digits, as in the nodes' logs."""
     leader_id: int | None
-    """None while no leader is known, and so neither reads nor writes are possible."""
+    """The leader's id; None if no leader is known. Writes and linearizable reads need a leader."""
     members: tuple[MemberStatus, ...]
     level: int
     """The feature level in the newest view of the cluster."""
@@ -86,7 +86,7 @@ class ClusterStatus:
     """Reasons why the cluster rejects puts: members that are short of disk space, and the remedy. Empty if it accepts
     puts."""
     foreign_endpoints: tuple[str, ...] = ()
-    """Descriptions of the endpoints, given or of members, at which another cluster answers."""
+    """Descriptions of the configured or advertised endpoints that belong to another cluster."""
 
 
 _ROLES: Final[Mapping[raft_pb2.Role, MemberRole]] = {
@@ -98,7 +98,7 @@ _ROLES: Final[Mapping[raft_pb2.Role, MemberRole]] = {
 
 
 def cluster_status(first: raft_pb2.NodeStatusReply, asked: Survey) -> ClusterStatus:
-    """Return the status of the cluster, from one node's answer and the results of asking each endpoint."""
+    """Build the cluster status from the first node's response and the results from all endpoints."""
     by_id, foreign = {first.node_id: first}, []
     for endpoint, answer in asked.items():
         if isinstance(answer, Failure):
@@ -124,7 +124,7 @@ def cluster_status(first: raft_pb2.NodeStatusReply, asked: Survey) -> ClusterSta
 
 
 def _alarms(answers: Iterable[raft_pb2.NodeStatusReply]) -> tuple[str, ...]:
-    """Return each alarm once, in the words of its own member if that has answered."""
+    """Return one message per alarm, preferring the message from the affected member."""
     messages: dict[tuple[int, int], str] = {}
     for answer in answers:
         for alarm in answer.alarms:

@@ -1,7 +1,6 @@
-"""Keys with their revisions, conditions on them, and the writes of a transaction.
+"""Keys with their revisions, conditions on keys, and transaction writes.
 
-Rule: every change of the cluster's keys has a revision, a number that only rises. A key that was never written, or was
-deleted, is at revision 0.
+Every change to the keys has a revision, a monotonically increasing number. A key that does not exist is at revision 0.
 """
 
 import json
@@ -19,18 +18,18 @@ class Entry:
     """A key and its value, as they were at one revision."""
 
     key: str
-    """The key as text. Bytes that are not UTF-8 are lone surrogates, as in the names of files."""
+    """The key as a string. Invalid UTF-8 bytes become lone surrogates, as in file names."""
     value: bytes
     revision: int
     """The revision that set the value."""
     created: int
     """The revision that created the key. Later puts keep it."""
     lease_id: int
-    """The lease of the key; 0: none."""
+    """The id of the key's lease; 0 if it has none."""
 
     @property
     def text(self) -> str:
-        """The value as text."""
+        """The value, decoded as UTF-8."""
         return self.value.decode()
 
     def json(self) -> Any:
@@ -39,13 +38,13 @@ class Entry:
 
     @property
     def unchanged(self) -> "Condition":
-        """The condition that the key has not been written since."""
+        """A condition that holds while the key is still at this entry's revision."""
         return Condition(self.key, revision=self.revision)
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A change of a key."""
+    """A change to a key."""
 
     key: str
     entry: Entry | None
@@ -55,20 +54,20 @@ class Change:
 
 @dataclass(frozen=True, slots=True)
 class LeaseStatus:
-    """A lease, as the cluster knows it."""
+    """The status of a lease, as reported by the cluster."""
 
     lease_id: int
     ttl_seconds: int
-    """The time after the last renewal at which the cluster ends the lease."""
+    """The granted TTL: seconds from the last renewal until the lease expires."""
     seconds_left: int
-    """Whole seconds until then."""
+    """Whole seconds until the lease expires."""
     keys: tuple[str, ...]
-    """The keys that end with it."""
+    """The keys attached to the lease."""
 
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """A condition on a key: it is at a `revision`, or was `created` by one. 0 means that there is no such key."""
+    """A condition on a key's last `revision` or its `created` revision. 0 means that the key does not exist."""
 
     key: bytes | str
     revision: int | None = None
@@ -82,7 +81,7 @@ class Condition:
                 checked_int(name, value)
 
     def to_message(self) -> rpc_pb2.Compare:
-        """Return the condition as etcd's API has it."""
+        """Convert the condition to an etcd API message."""
         key = as_bytes(self.key)
         if self.revision is None:
             return rpc_pb2.Compare(key=key, target=rpc_pb2.Compare.CREATE, create_revision=self.created)
@@ -90,28 +89,28 @@ class Condition:
 
 
 def absent(key: bytes | str) -> Condition:
-    """Return the condition that there is no such key."""
+    """Return a condition that holds if the key does not exist."""
     return Condition(key, revision=0)
 
 
 def none_created_after(key: bytes, end: bytes, revision: int) -> rpc_pb2.Compare:
-    """Return the condition that no key in a range is younger than a revision. With 0, the range is empty."""
+    """Return the condition that no key in a range was created after `revision`. 0 requires an empty range."""
     kinds = rpc_pb2.Compare
     return kinds(key=key, range_end=end, target=kinds.CREATE, result=kinds.LESS, create_revision=revision + 1)
 
 
 class Count(int):
-    """A number of keys. The type tells `reach` that it is no revision."""
+    """A number of keys. The separate type lets `reach` and `checked_revision` reject it as a revision."""
 
     __slots__ = ()
 
 
 class HasLeaseId(Protocol):
-    """A lease, a lock or a term as leader."""
+    """An object backed by a lease, such as a lease, a lock or a leadership term."""
 
     @property
     def lease_id(self) -> int:
-        """The id that the cluster knows the lease by."""
+        """The lease id."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,11 +120,11 @@ class Put:
     key: bytes | str
     value: bytes | str
     lease: HasLeaseId | None = None
-    """The lease of the key. Without one, the key stays."""
+    """The lease to attach the key to, if any."""
     keep_lease: bool = False
-    """Leave the lease as it is. The key must exist."""
+    """Whether the key keeps its current lease. If True, the key must exist."""
     ttl_seconds: float | None = None
-    """The key expires after this time, and never earlier."""
+    """The key's TTL in seconds. The key never expires early."""
 
     def __post_init__(self) -> None:
         if self.ttl_seconds is not None:
@@ -134,7 +133,7 @@ class Put:
             checked_seconds("ttl_seconds", self.ttl_seconds)
 
     def to_message(self) -> rpc_pb2.RequestOp:
-        """Return the put as etcd's API has it."""
+        """Convert the put to an etcd API message."""
         if self.ttl_seconds is not None:
             raise ValueError("etcd's API has no ttl_seconds: pass this put to `transaction`, which gives it a lease")
         lease_id = 0 if self.lease is None else getattr(self.lease, "lease_id", None)
@@ -152,7 +151,7 @@ class Delete:
     key: bytes | str
 
     def to_message(self) -> rpc_pb2.RequestOp:
-        """Return the delete as etcd's API has it."""
+        """Convert the delete to an etcd API message."""
         return rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=as_bytes(self.key)))
 
 
@@ -160,29 +159,29 @@ Write = Put | Delete
 
 
 def queue_key(name: str, lease_id: int) -> str:
-    """Return the key of a client that has a lock, or waits for it."""
+    """Return the queue key of a lock holder or waiter."""
     return f"{name}/{lease_id:x}"
 
 
 def entry_of(pair: kv_pb2.KeyValue) -> Entry:
-    """Return a key as users get it."""
+    """Convert an etcd `KeyValue` to an `Entry`."""
     return Entry(key_text(pair.key), pair.value, pair.mod_revision, pair.create_revision, pair.lease)
 
 
 def change_of(event: kv_pb2.Event) -> Change:
-    """Return a change as users get it."""
+    """Convert an etcd watch event to a `Change`."""
     pair = event.kv
     entry = None if event.type == kv_pb2.Event.DELETE else entry_of(pair)
     return Change(key_text(pair.key), entry, pair.mod_revision)
 
 
 def lease_status(response: rpc_pb2.LeaseTimeToLiveResponse) -> LeaseStatus:
-    """Return a lease as users get it."""
+    """Convert a `LeaseTimeToLive` response to a `LeaseStatus`."""
     return LeaseStatus(response.ID, response.grantedTTL, response.TTL, tuple(map(key_text, response.keys)))
 
 
 def checked_writes(writes: Sequence[Write]) -> Sequence[Write]:
-    """Return `writes`. Raise `TypeError` if one of them is something else."""
+    """Return `writes`. Raise `TypeError` if an item is not a `Put` or `Delete`."""
     for write in writes:
         if not isinstance(write, Write):
             raise TypeError(f"expected Put or Delete, not {type(write).__name__}: pass a list as transaction(*writes)")
@@ -190,7 +189,7 @@ def checked_writes(writes: Sequence[Write]) -> Sequence[Write]:
 
 
 def transaction_of(writes: Sequence[Write], when: Sequence[Condition]) -> rpc_pb2.TxnRequest:
-    """Return the request that does all of `writes` if all of `when` hold, and else reads the keys of these."""
+    """Build a transaction that applies `writes` if all conditions hold, and otherwise reads the conditions' keys."""
     reads = (rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=as_bytes(each.key))) for each in when)
     return rpc_pb2.TxnRequest(
         compare=[each.to_message() for each in when],
@@ -200,7 +199,7 @@ def transaction_of(writes: Sequence[Write], when: Sequence[Condition]) -> rpc_pb
 
 
 def revision_of(response: rpc_pb2.TxnResponse, when: Sequence[Condition]) -> int:
-    """Return the revision that a transaction made. Raises `Conflict` if it did nothing."""
+    """Return the revision of a transaction. Raise `Conflict` if a condition failed."""
     if response.succeeded:
         return response.header.revision
     found = {}

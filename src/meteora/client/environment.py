@@ -1,4 +1,4 @@
-"""The settings of a client in the environment: the variables that the commands read."""
+"""Client settings from the environment variables that the CLI also uses."""
 
 import os
 from pathlib import Path
@@ -23,7 +23,7 @@ _MAX_PASSWORD_FILE_BYTES: Final = 64 * 1024
 
 
 def with_environment(options: dict[str, Any]) -> dict[str, Any]:
-    """Return the arguments of a client: `options`, and the others from the environment. Raise `ConfigurationError`."""
+    """Return the client arguments from the environment, overridden by `options`. May raise `ConfigurationError`."""
     tls = {field: value for name, field in _TLS_FIELDS.items() if (value := _variable(name))}
     found = {
         "endpoints": _variable("METEORA_ENDPOINTS"),

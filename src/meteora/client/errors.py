@@ -1,14 +1,15 @@
-"""Errors that only clients raise, beside those of `meteora.errors`.
+"""Client-only errors, in addition to those in `meteora.errors`.
 
 RequestError
-├── NotSupported    the request needs Meteora, or a later release of it: nothing was done
-├── Conflict        a condition does not hold: nothing was done
-├── UndoConflict    an undo would overwrite other changes: nothing was done
-├── LeaseLost       a lease has ended, or may have: nothing more may be done under it
-│   └── LockLost    a lock is lost, or may be: another holder may have it
-└── LockBusy        a lock could not be taken in time
+├── NotSupported    the request requires Meteora, or a newer release: it had no effect
+├── Conflict        a condition does not hold: the request had no effect
+├── UndoConflict    an undo would overwrite other changes: it had no effect
+├── LeaseLost       a lease has expired, or may have: work that depends on it must stop
+│   └── LockLost    a lock is lost, or may be: another client may hold it
+└── LockBusy        a lock could not be acquired in time
 
-A loss that ends a block is an `OutcomeUnknown` too, if the block raised one, or a lock's write was cancelled in it.
+A `LeaseLost` that aborts a `with` block is also an `OutcomeUnknown` if the block raised `OutcomeUnknown`, or if a
+fenced write in it was cancelled.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,23 +23,26 @@ if TYPE_CHECKING:
     from meteora.client.entries import Entry
 
 NAMED_KEYS: Final = 20
-"""Keys that a message names."""
+"""Maximum number of keys listed in an error message."""
 
 
 class NotSupported(RequestError):
-    """The cluster is an etcd, or runs an earlier release, and lacks a feature. Nothing was done."""
+    """The cluster runs etcd or an older Meteora release, and lacks a feature. The request had no effect."""
 
 
 class NoRoomInWrite(NoRoom, OutcomeUnknown):
-    """An etcd is full. It applies the write that fills it, and rejects that with the same error as later ones."""
+    """An etcd cluster is out of space, and the write may have been applied.
+
+    etcd applies the write that exceeds its quota, but returns the same error as for the later writes that it rejects.
+    """
 
 
 class TooSlow(NotApplied):
-    """Responses were still arriving at the timeout. A shorter response, or a longer timeout, may succeed."""
+    """Responses were still arriving at the timeout. Request less data, or increase the timeout."""
 
 
 class Conflict(RequestError):
-    """A condition does not hold. Nothing was done."""
+    """A condition does not hold. The request had no effect."""
 
     def __init__(self, found: "Mapping[str, Entry | None]") -> None:
         places = (
@@ -47,7 +51,7 @@ class Conflict(RequestError):
         )
         super().__init__(f"nothing was done, because {'; '.join(places)}")
         self.found = found
-        """The current entries of all keys with conditions. None: there is no such key."""
+        """The current entry of each key in the conditions; None for a key that does not exist."""
 
     def __reduce__(self) -> tuple[object, ...]:
         # By default, a copy would get the message as `found`.
@@ -55,14 +59,14 @@ class Conflict(RequestError):
 
 
 class UndoConflict(RequestError):
-    """An undo would overwrite changes that its plan does not take back. Nothing was done."""
+    """An undo would overwrite changes that are not part of its plan. The undo had no effect."""
 
     def __init__(self, keys: Sequence[str], revision: int) -> None:
         super().__init__(keys, revision)
         self.keys = tuple(keys)
         """The keys that were changed."""
         self.revision = revision
-        """The revision after which they were changed."""
+        """The revision after which the keys were changed."""
 
     def __str__(self) -> str:
         names = ", ".join(map(repr, self.keys[:NAMED_KEYS]))
@@ -71,28 +75,28 @@ class UndoConflict(RequestError):
 
 
 class LeaseLost(RequestError):
-    """A lease has ended, or may have. Nothing more may be done under it."""
+    """A lease is lost, or may be, through expiry or revocation. Work that depends on it must stop."""
 
     def __init__(self, message: str, lease_id: int = 0) -> None:
         super().__init__(message)
         self.lease_id = lease_id
-        """The lease that was lost; 0 if the cluster has rejected a write without naming it."""
+        """The id of the lost lease; 0 if the cluster rejected a write without identifying the lease."""
 
 
 class LockLost(LeaseLost):
-    """A lock is lost, or may be. Another holder may have it."""
+    """A lock is lost, or may be. Another client may hold it."""
 
 
 class LeaseLostInWrite(LeaseLost, OutcomeUnknown):
-    """A lease is lost, and a write of its block may have been applied, or may still be."""
+    """A lease is lost, and the outcome of a write in its `with` block is unknown."""
 
 
 class LockLostInWrite(LockLost, LeaseLostInWrite):
-    """A lock is lost, and a write of its block may have been applied, or may still be."""
+    """A lock is lost, and the outcome of a write in its `with` block is unknown."""
 
 
 def with_unknown(lost: LeaseLost, unknown: OutcomeUnknown) -> LeaseLostInWrite:
-    """Return one error for both, so that handlers of either one get it."""
+    """Combine both errors into one that a handler for either type catches."""
     kind = LockLostInWrite if isinstance(lost, LockLost) else LeaseLostInWrite
     return kind(f"{lost}. Also, {unknown}", lost.lease_id)
 

@@ -1,4 +1,4 @@
-"""The size of the keys by prefix, and the load by client, as plain data."""
+"""Storage usage by prefix and load by client, as plain data."""
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
@@ -10,33 +10,33 @@ from meteora.errors import ConfigurationError
 from meteora.pb import inspection_pb2 as pb
 
 MAX_ROWS: Final = 1_000
-"""Rows of a table that a node sends."""
+"""Maximum number of rows per table that a node returns."""
 
 
 class PrefixUsage(NamedTuple):
-    """The keys with a prefix. Bytes are counted before compression."""
+    """The storage usage of one prefix. Sizes are uncompressed."""
 
     prefix: bytes
     keys: int
     size_bytes: int
-    """Bytes of the keys and their values."""
+    """Total size of the keys and values in bytes."""
     history_bytes: int
-    """Bytes of their changes since the compacted revision, with the values that those replaced."""
+    """Size in bytes of the changes since the compacted revision, including the replaced values."""
 
 
 class Usage(NamedTuple):
-    """The keys with a prefix, by the longer prefixes below it."""
+    """The storage usage of a prefix, broken down by sub-prefix."""
 
     total: PrefixUsage
     rows: tuple[PrefixUsage, ...]
-    """The largest first."""
+    """The usage of each sub-prefix, largest first."""
     is_approximate: bool
-    """Whether there were so many prefixes that the numbers of a row may be too low."""
+    """Whether there were too many prefixes to track, so that rows may undercount. The total is exact."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
-    """The requests of a caller, of a prefix, or all of them."""
+    """Request counts for one caller, one prefix, or the whole cluster."""
 
     user: str = ""
     address: str = ""
@@ -46,7 +46,7 @@ class Load:
     reads: int
     writes: int
     size_bytes: int
-    """Bytes of the requests and their responses."""
+    """Total size of the requests and responses in bytes."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,29 +58,29 @@ class LaggingWatch:
     address: str
     certificate: str
     key: bytes
-    """Its key, or the first key of its range."""
+    """The watched key, or the first key of the watched range."""
     revisions: int
-    """Revisions from its next event to the latest one."""
+    """The lag: the number of revisions from the watch's next event to the latest revision."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Activity:
-    """The requests that a cluster has answered in some seconds. Each table has the busiest first."""
+    """The requests that a cluster served during a sampling period. Each table is sorted busiest first."""
 
     seconds: float
     total: Load
     clients: tuple[Load, ...]
-    """By connection."""
+    """Load per connection."""
     hosts: tuple[Load, ...]
-    """By user and host."""
+    """Load per user and host."""
     prefixes: tuple[Load, ...]
     watches: tuple[LaggingWatch, ...]
     missing: Mapping[int, str]
-    """The members that are not counted, with the reason."""
+    """The reason why a member is missing from the sample, by node id."""
 
 
 def grouping_of(separator: bytes | str, depth: int, limit: int) -> pb.Grouping:
-    """Return the message for these arguments. Raises `ConfigurationError`."""
+    """Build a `Grouping` message. Raise `ConfigurationError` for invalid arguments."""
     if not as_bytes(separator):
         raise ConfigurationError("separator is empty: expected the text that separates key segments")
     depth, limit = checked_limit("depth", depth), checked_limit("limit", limit)
@@ -88,7 +88,7 @@ def grouping_of(separator: bytes | str, depth: int, limit: int) -> pb.Grouping:
 
 
 def usage_of(reply: pb.UsageReply) -> Usage:
-    """Return the content of a count's last message."""
+    """Convert the final reply of a usage scan to a `Usage`."""
     total, *rows = (
         PrefixUsage(row.prefix, row.keys, row.size_bytes, row.history_bytes) for row in (reply.total, *reply.rows)
     )
@@ -98,7 +98,7 @@ def usage_of(reply: pb.UsageReply) -> Usage:
 def activity_of(
     request: pb.TopReq, answers: Mapping[str, pb.TopReply | Failure], members: Mapping[int, str], limit: int
 ) -> Activity:
-    """Add up the answers by endpoint. Two endpoints may be one node. `members` has the endpoint of each."""
+    """Sum the responses from all endpoints, counting each node once. `members` maps node ids to endpoints."""
     replies = {each.node_id: each for each in answers.values() if not isinstance(each, Failure)}.values()
     reasons = {endpoint: each.reason for endpoint, each in answers.items() if isinstance(each, Failure)}
     answered = {each.node_id for each in replies}
@@ -129,7 +129,7 @@ def _caller(caller: pb.Caller) -> dict[str, str]:
 
 
 def _added(rows: Iterable[pb.Load]) -> list[Load]:
-    """Return one load for all rows with the same caller and prefix."""
+    """Sum the rows that have the same caller and prefix."""
     alike: dict[tuple[bytes, ...], list[pb.Load]] = {}
     for row in rows:
         alike.setdefault((row.caller.SerializeToString(), row.prefix), []).append(row)

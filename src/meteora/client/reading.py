@@ -1,4 +1,4 @@
-"""The results of reads."""
+"""Read results."""
 
 from dataclasses import dataclass
 
@@ -7,15 +7,16 @@ from meteora.pb import common_pb2, kv_pb2
 
 @dataclass(frozen=True, slots=True)
 class SerializableRead:
-    """The value of a key on one node, and how old it may be."""
+    """The value of a key on one node, with a bound on its staleness."""
 
     value: bytes | None
-    """None: there was no such key."""
+    """The value; None if the key did not exist."""
     applied_index: int
-    """Last log entry that the node had applied, at least; 0 from an etcd."""
+    """A lower bound on the node's applied index at the time of the read; 0 from etcd."""
     staleness_seconds: float | None
-    """Longest age of a write that the read may have missed. Each write acknowledged earlier than this before the answer
-    is included. None: the node can't tell, because it is an etcd, or has had no leader since its start."""
+    """Maximum staleness in seconds: the read reflects every write acknowledged more than this long before the response.
+    None if unknown, because the server is etcd or has not caught up with a leader since it started.
+    """
 
 
 def value_of(reply: kv_pb2.GetReply | kv_pb2.Result) -> bytes | None:

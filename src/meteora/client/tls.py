@@ -18,23 +18,23 @@ _HTTPS: Final = "https://"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsConfig:
-    """TLS settings of a client. It reads the files when it is made, and again after a handshake has failed."""
+    """Client TLS settings. The client reads the files when it is created, and again after a failed handshake."""
 
     ca_file: str | Path | None = None
-    """PEM file of a root CA, an intermediate CA, or the nodes' own certificates; None: the CAs of the system."""
+    """PEM file with a root CA, an intermediate CA, or the nodes' own certificates; None to use the system CAs."""
     cert_file: str | Path | None = None
-    """PEM file of the client's certificate, for nodes that ask for one. Those up to its CA follow in it."""
+    """PEM file with the client certificate for mutual TLS, followed by any intermediate certificates."""
     key_file: str | Path | None = None
-    """PEM file of its key. Give both or neither."""
+    """PEM file with the client's private key. Set both `cert_file` and `key_file`, or neither."""
     server_name: str | None = None
-    """Name in the nodes' certificates; None: the host of the endpoint."""
+    """The name expected in the nodes' certificates; None to use the endpoint's host."""
 
 
 class Credentials:
-    """The TLS context of a client, which can outlive its certificate."""
+    """A client's TLS context, which can be reloaded after certificate rotation."""
 
     def __init__(self, tls: TlsConfig) -> None:
-        """Read the files. Raise `ConfigurationError`."""
+        """Load the TLS files. Raise `ConfigurationError` if they are unusable."""
         if (tls.cert_file is None) != (tls.key_file is None):
             given, missing = ("key", "certificate") if tls.cert_file is None else ("certificate", "key")
             raise ConfigurationError(f"a client's {given} is given without its {missing}: TLS needs both")
@@ -44,7 +44,7 @@ class Credentials:
         self._paths = [each.path.absolute() if each else None for each in self._files]
 
     def renew(self) -> None:
-        """Take the files' present contents, if they are usable: a renewal may have replaced only one so far. Blocks."""
+        """Reload the files, with blocking I/O. Keep the old context if they are unusable, as during a rotation."""
         with suppress(ConfigurationError, OSError):
             # A pipe can be read only once.
             files = [
@@ -60,25 +60,25 @@ class Target(NamedTuple):
 
     endpoints: tuple[str, ...]
     tls: Credentials | None
-    """None: connect without TLS."""
+    """TLS credentials; None to connect without TLS."""
     server_name: str | None
-    """The name that all certificates must have; None: the host of the endpoint."""
+    """The name expected in all certificates; None to use the endpoint's host."""
 
     @property
     def scheme(self) -> bytes:
-        """Return the scheme in requests."""
+        """The HTTP/2 `:scheme` of requests."""
         return b"http" if self.tls is None else b"https"
 
     def authority_of(self, endpoint: str) -> str:
-        """Return the host in requests to an endpoint."""
+        """Return the HTTP/2 `:authority` for requests to an endpoint."""
         return self.server_name or endpoint
 
 
 def target_of(endpoints: str | Sequence[str], tls: TlsConfig | None) -> Target:
-    """Return the endpoints, with TLS settings if there is a `tls`, or if they begin with https://.
+    """Parse the endpoints, and enable TLS if `tls` is set or they start with https://.
 
-    Raise `ConfigurationError` for malformed or contradictory endpoints, for files that can't be read, and for a key
-    that does not belong to its certificate.
+    Raise `ConfigurationError` for malformed or contradictory endpoints, unreadable files, or a key that does not match
+    its certificate.
     """
     schemes = {_scheme_of(text) for text in _texts_of(endpoints) if text}
     if {_HTTP, _HTTPS} <= schemes or (_HTTPS in schemes and "" in schemes and tls is None):
@@ -114,7 +114,7 @@ def _plain_endpoints(endpoints: str | Sequence[str]) -> tuple[str, ...]:
 
 def _texts_of(endpoints: Any) -> list[str]:
     texts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
-    # A number instead of text is a likely mistake, as if for a port.
+    # A likely mistake is to pass a port number instead of a string.
     found = list(texts) if isinstance(texts, Iterable) else [texts]
     if not all(isinstance(text, str) for text in found):
         raise ConfigurationError(

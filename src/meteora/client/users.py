@@ -1,4 +1,4 @@
-"""Roles and permissions, as users of the client see them."""
+"""Public types for permissions and the auth status."""
 
 from dataclasses import dataclass
 from typing import Final, Literal
@@ -17,10 +17,10 @@ _ACCESSES: Final = {kind: access for access, kind in _TYPES.items()}
 
 @dataclass(frozen=True, slots=True)
 class Permission:
-    """Access to the keys from `key` up to and without `range_end`.
+    """Access to the keys from `key` (inclusive) to `range_end` (exclusive).
 
-    If `range_end` is empty, the permission is for `key` alone; if it is one zero byte, for all keys from `key` on. For
-    a prefix, see `end_of_prefix`.
+    An empty `range_end` covers only `key`. A single zero byte covers `key` and all keys after it. For a prefix, see
+    `end_of_prefix`.
     """
 
     access: Access
@@ -34,11 +34,11 @@ class Permission:
 
 @dataclass(frozen=True, slots=True)
 class UsersStatus:
-    """The state of auth."""
+    """The authentication status of a cluster."""
 
     enabled: bool
     revision: int
-    """Rises with each change of users and roles."""
+    """The auth revision, which increases with each change to users or roles."""
 
 
 def permissions_of(reply: auth_pb2.RoleGetReply) -> tuple[Permission, ...]:

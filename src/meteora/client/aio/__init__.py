@@ -1,1 +1,1 @@
-"""The requests of the asyncio client. `meteora.client._generated` has their blocking twins."""
+"""The asyncio client's requests. `meteora.client._generated` holds the generated blocking versions."""

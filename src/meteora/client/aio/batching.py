@@ -1,15 +1,15 @@
-"""The batcher of the asyncio client: plain gets, puts and deletes that tasks make at the same time share a message.
+"""Request batching for the asyncio client: concurrent plain gets, puts and deletes share one message.
 
-It makes single attempts, and `meteora.client.core.retry` decides on each of them. While the leader answers, a first
-attempt takes the fast path: it needs no objects of its own. There is no timer: a batch leaves at the end of the loop's
-iteration. Rules:
+The batcher makes single attempts; `meteora.client.core.retry` handles retries. While the leader is responsive, a first
+attempt uses the fast path, which allocates no retry state. There is no timer: a batch is sent after the current event
+loop iteration. Rules:
 
-- A request in a batch ends as it would alone. A request that is alone is sent by its own method.
-- While a batch is in progress, new requests wait behind it, so load makes batches longer.
+- A batched request has the same result as an unbatched one. A single request is sent with its own RPC method.
+- While a batch is in flight, new requests queue behind it, so batches grow with the load.
 - Only requests with the same endpoint, requirements and timeout share a queue. Reads don't wait for writes,
-  serializable reads don't wait for a majority, and no request waits for one that ends much later.
-- The timeout of a waiting attempt starts again when the node serves a batch before it, within its spare time.
-- A cancelled request leaves the others alone; the last one cancels the call.
+  serializable reads don't wait for a quorum, and no request waits for one with a much later deadline.
+- A queued attempt's timeout restarts when the node serves an earlier batch, within the attempt's spare time.
+- Cancelling a request does not affect the rest of its batch. Cancelling all of them cancels the RPC.
 """
 
 import asyncio
@@ -41,33 +41,35 @@ from meteora.pb import common_pb2, kv_pb2
 from meteora.rpc.wire.status import CallFailed, StatusCode
 
 MAX_OPERATIONS: Final = 1024
-"""Operations that a node accepts in one batch."""
+"""Maximum number of operations that a node accepts in one batch."""
 
 MAX_WRITES: Final = 250
-"""Writes in one batch. For a retry, the cluster keeps the revisions of `MAX_IN_PROGRESS` such batches."""
+"""Maximum writes per batch. For retries, the cluster keeps the revisions of `MAX_IN_PROGRESS` such batches."""
 
 OVERHEAD_BYTES: Final = 64
-"""Bytes of a message per request, beside its key and value: at most its tags, lengths and request id."""
+"""Upper bound on the bytes per request in addition to its key and value: tags, lengths and the request id."""
 
 LIKE_TIMEOUTS_SECONDS: Final = 0.1
-"""Longest difference in seconds between the deadlines in one batch. A node answers earlier than that before the
-deadline, so all callers get its reason and not their own timeout."""
+"""Maximum difference in seconds between the deadlines in one batch. A node responds more than this long before the
+deadline, so all callers get the node's error instead of a local timeout.
+"""
 
 MAX_IN_PROGRESS: Final = 2
-"""Batches of one queue at a time; the second leaves only if it is full. A round costs the nodes the same for a full
-batch as for half of one, so two that alternate are slower than one."""
+"""Maximum batches in flight per queue. The second is sent only when full: a Raft round costs the same for a half-full
+batch as for a full one, so two alternating batches are slower than one.
+"""
 
 MAX_IDLE_QUEUES: Final = 32
-"""Queues from which a new one evicts the idle ones. Retries have timeouts of all lengths, and each gets a queue."""
+"""Queue count at which creating a queue evicts all idle queues. Retry timeouts vary, and each needs its own queue."""
 
 WITHOUT_BATCHES_SECONDS: Final = 60.0
-"""Seconds without batches to a node that does not support them. After that, it may run a later release."""
+"""Seconds to disable batching for a node that does not support it. The node may be upgraded later."""
 
 TOO_LATE: Final = Failure(AttemptOutcome.UNSERVED, "no answer in time to earlier requests")
-"""The failure of a request that was never sent, because its time was over when its turn came."""
+"""The failure of a request that timed out in the queue and was never sent."""
 
 Request = tuple[bytes, bytes | None, kv_pb2.RequestId | None, "asyncio.Future[Any]", float, int]
-"""Key, value (of a put), request id (of a write, unless the batch draws it), answer, deadline, and size in bytes."""
+"""Key, value (puts only), request id (writes only, unless the batch assigns it), future, deadline, size in bytes."""
 
 Reply = kv_pb2.BatchReply | kv_pb2.GetReply | kv_pb2.PutReply | kv_pb2.DeleteReply
 
@@ -78,33 +80,33 @@ _METHODS: Final[dict[str, Method[Any, Any]]] = {method.operation: method for met
 
 
 class Unserved(NamedTuple):
-    """The answer to a request that has no result."""
+    """The outcome of a batched request that was not served."""
 
     failure: Failure | None
-    """None: nothing was done, and the request must be sent alone."""
+    """The failure; None if the request had no effect and must be sent unbatched."""
     name: RequestName | None = None
-    """The id that the batch has drawn for a write. It stays outstanding."""
+    """The request id that the batch assigned to a write. It remains outstanding."""
 
 
 class Batch:
     """The requests in one message."""
 
     def __init__(self, calls: AsyncCalls, method: Method[Any, Any], requests: list[Request]) -> None:
-        """`method` is that of any of the requests."""
+        """Create a batch. `method` stands for the kind of its requests: write, read or serializable read."""
         self.requests = requests
         self.cancel: Callable[[], None] | None = None
-        """Cancels the call; None unless an answer may come."""
+        """A function that cancels the RPC; None if the batch is not in flight."""
         self._method = method
         self._request_ids = calls.request_ids
         self._series = calls.request_ids.current() if method.is_write else None
         self._sequences: dict[int, int] = {}
-        """The sequences that this batch has drawn, by the place of their writes."""
+        """The sequence numbers that this batch allocated, by request index."""
         if self._series is not None:
             places = [place for place, request in enumerate(requests) if request[2] is None]
             self._sequences = dict(zip(places, self._series.begin_all(len(places)), strict=True))
 
     def message(self) -> tuple[Method[Any, Any], Message]:
-        """Return the message, and the method that takes it."""
+        """Return the RPC method and the message to send."""
         batch = kv_pb2.BatchReq()
         add = batch.operations.add
         if self._method.is_write:
@@ -127,7 +129,7 @@ class Batch:
         assert series is not None
         client_id, first = series.client_id, series.first_outstanding if sequences else 0
         for place, (key, value, given_id, _, _, _) in enumerate(self.requests):
-            # Fields that are set in place cost a fifth of messages that are made and copied.
+            # Setting fields in place costs a fifth as much as building and copying messages.
             write: kv_pb2.PutReq | kv_pb2.DeleteReq
             if value is None:
                 write = add().delete
@@ -143,7 +145,7 @@ class Batch:
                 sent_id.CopyFrom(given_id)
 
     def settle(self, results: Sequence[Any]) -> None:
-        """Give each request its result."""
+        """Resolve each request's future with its result."""
         if len(results) != len(self.requests):
             self.fail(Failure(AttemptOutcome.UNKNOWN, f"answered {len(results)} of {len(self.requests)} operations"))
             return
@@ -155,7 +157,7 @@ class Batch:
         self._finish()
 
     def fail(self, failure: Failure | None) -> None:
-        """Give all requests this failure. Without one, none was sent."""
+        """Fail all pending requests. If `failure` is None, their callers send them unbatched."""
         for place, request in enumerate(self.requests):
             if not request[_ANSWER].done():
                 request[_ANSWER].set_result(self._unserved(place, failure))
@@ -169,7 +171,7 @@ class Batch:
         self._finish()
 
     def _unserved(self, place: int, failure: Failure | None) -> Unserved:
-        """Return the answer to a request without a result. Its caller owns its id from now on."""
+        """Return the outcome of an unserved request, and transfer ownership of its request id to the caller."""
         sequence = self._sequences.pop(place, None)
         return Unserved(failure, None if sequence is None else RequestName(self._request_ids, self._series, sequence))
 
@@ -179,7 +181,7 @@ class Batch:
 
     @property
     def is_abandoned(self) -> bool:
-        """Return whether no caller waits for an answer."""
+        """Whether no caller is still waiting for a result."""
         return all(request[_ANSWER].done() for request in self.requests)
 
 
@@ -196,7 +198,7 @@ class _Queue:
         *,
         is_fast: bool,
     ) -> None:
-        """`is_fast`: the queue is the fast path. Other queues return a lone request, so that none waits behind it."""
+        """Create a queue. Unless `is_fast`, a single request is sent unbatched, so that nothing queues behind it."""
         self._min_requests = 1 if is_fast else 2
         self._max_requests = MAX_WRITES if method.is_write else MAX_OPERATIONS
         self._calls = calls
@@ -215,13 +217,13 @@ class _Queue:
 
     @property
     def is_idle(self) -> bool:
-        """Return whether the queue has no requests."""
+        """Whether the queue has no waiting or in-flight requests."""
         return not (self._waiting or self._in_progress)
 
     def add(
         self, key: bytes, value: bytes | None, request_id: kv_pb2.RequestId | None, deadline: float
     ) -> "asyncio.Future[Any]":
-        """Add a request. Return the future of its result, or of `Unserved`."""
+        """Add a request. Return a future that resolves to its result or to `Unserved`."""
         answer = self._loop.create_future()
         size_bytes = len(key) + OVERHEAD_BYTES + (0 if value is None else len(value))
         self._waiting.append((key, value, request_id, answer, deadline, size_bytes))
@@ -234,7 +236,7 @@ class _Queue:
     def note_cancelled(self, answer: "asyncio.Future[Any]") -> None:
         """Release the id of a cancelled request, and cancel the calls that no caller waits for."""
         if not answer.cancelled() and answer.exception() is None:
-            # The answer came in the same iteration in which the task was cancelled.
+            # The result arrived in the same loop iteration in which the task was cancelled.
             result = answer.result()
             if isinstance(result, Unserved) and result.name is not None:
                 result.name.finish()
@@ -250,7 +252,7 @@ class _Queue:
 
     @property
     def _may_send(self) -> bool:
-        """Return whether another message may leave now."""
+        """Whether another batch can be sent now."""
         if not self._in_progress:
             return bool(self._waiting)
         is_full = self._waiting_bytes >= MAX_BATCH_BYTES or len(self._waiting) >= self._max_requests
@@ -322,7 +324,7 @@ class _Queue:
 
     def _end(self, batch: Batch) -> None:
         batch.cancel = None
-        # Runs after the tasks that have got their answers, so that their next requests join those that wait.
+        # Run after the tasks that just got their results, so that their next requests join the next batch.
         self._loop.call_soon(self._make_way, batch)
 
     def _make_way(self, batch: Batch) -> None:
@@ -331,7 +333,7 @@ class _Queue:
 
 
 class BatchingCalls(AsyncCalls):
-    """Makes the requests of one client, plain ones in batches."""
+    """A request executor that batches plain gets, puts and deletes."""
 
     async def get(self, key: bytes, first: FirstAttempt | None = None) -> bytes | None:
         """Return the value of a key; None if there is no such key."""
@@ -341,28 +343,28 @@ class BatchingCalls(AsyncCalls):
         return answer.value if answer.state == common_pb2.OK else None
 
     async def get_serializable(self, key: bytes, first: FirstAttempt | None = None) -> SerializableRead:
-        """Return the value of a key on the first node that answers."""
+        """Return the value of a key from the first node that responds."""
         answer = first or await self._attempt(SERIALIZABLE_GET, key)
         if isinstance(answer, FirstAttempt):
             return await super().get_serializable(key, answer)
         return serializable_read(answer)
 
     async def put(self, key: bytes, value: bytes, first: FirstAttempt | None = None) -> int:
-        """Set a key. Return the revision, or 0 if the cluster has none."""
+        """Set a key. Return the revision, or 0 if the cluster reports none."""
         if len(value) > MAX_BATCH_BYTES:
             return await super().put(key, value, first)
         answer = first or await self._attempt(PUT, key, value)
         return await super().put(key, value, answer) if isinstance(answer, FirstAttempt) else answer.revision
 
     async def delete(self, key: bytes, first: FirstAttempt | None = None) -> int:
-        """Remove a key. Return the revision, or 0 if the cluster has none."""
+        """Delete a key. Return the revision, or 0 if the cluster reports none."""
         answer = first or await self._attempt(DELETE, key)
         return await super().delete(key, answer) if isinstance(answer, FirstAttempt) else answer.revision
 
     async def _attempt(
         self, method: Method[Any, Any], key: bytes, value: bytes | None = None
     ) -> kv_pb2.Result | FirstAttempt:
-        """Make the first attempt by the fast path. Return its result, or the state from which `call` continues."""
+        """Make the first attempt on the fast path. Return its result, or the state from which `call` continues."""
         now = self.clock()
         endpoint, timeout_seconds = first_attempt(self.routes, method.is_read, self.timeout_seconds, now)
         if endpoint is None:
@@ -402,7 +404,7 @@ class BatchingCalls(AsyncCalls):
                 queue.note_cancelled(answer)
                 raise
             if not isinstance(result, Unserved):
-                return cast("ReplyT", result)  # A `Result` has the fields of each reply that callers read.
+                return cast("ReplyT", result)  # A `Result` has all reply fields that callers read.
             if result.failure is not None:
                 return result.failure
         if (left_seconds := deadline - self.clock()) < 0:

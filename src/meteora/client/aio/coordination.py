@@ -1,4 +1,4 @@
-"""Methods of the asyncio client for programs that coordinate their work. Each feature has its own module."""
+"""Coordination methods of the asyncio client. Each feature is implemented in its own module."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
@@ -28,13 +28,13 @@ T = TypeVar("T")
 
 
 class AsyncCoordination:
-    """The part of a client for watches, leases and locks. It needs a cluster with revisions."""
+    """The client's methods for watches, leases and locks. They require a cluster that supports revisions."""
 
     _make_calls = BatchingCalls
     _calls: AsyncCalls
 
     async def close(self) -> None:
-        """End all connections. Requests in progress end with an error that says what is known of their outcome."""
+        """Close all connections. Requests in flight fail with an error that states whether they may be applied."""
         await close_with_leases(self._calls)
 
     def watch(
@@ -45,45 +45,46 @@ class AsyncCoordination:
         after: int | None = None,
         wait_seconds: float | None = None,
     ) -> AbstractAsyncContextManager[AsyncChanges]:
-        """Watch a key, or all keys that begin with `prefix`, while a block runs.
+        """Watch a key, or all keys that start with `prefix`, for the duration of a block.
 
             async with client.watch(prefix="settings/") as changes:
                 async for change in changes:
                     print(change.key, change.entry)
 
-        The watch begins before the block, so the changes include the block's own writes; or it begins after a revision.
-        Each change comes once and in order, also after a lost connection. Raises `HistoryGone` rather than omit one.
-        The iteration ends after `wait_seconds` without a change, and can be begun again.
+        The watch starts before the block, so it sees the block's own writes. With `after`, it starts after that
+        revision. Each change is delivered once and in order, even across reconnects. Raises `HistoryGone` rather than
+        skip a change. The iteration stops after `wait_seconds` without a change, and can be resumed.
         """
         return watching(self._calls, key, prefix, after, wait_seconds)
 
     def lease(self, *, ttl_seconds: float = 10.0) -> AbstractAsyncContextManager[AsyncLease]:
-        """Hold a lease while a block runs. Keys that are put with it end with it.
+        """Hold a lease for the duration of a block. Its keys are deleted when it is revoked or expires.
 
             async with client.lease(ttl_seconds=5) as lease:
                 await client.put("alive/host-3", "", lease=lease)
 
-        The cluster ends the lease after `ttl_seconds` without contact to this process. Before that, the block is
-        cancelled and `LeaseLost` raised.
+        The lease expires if this process can't renew it for `ttl_seconds`. Before that happens, the client cancels the
+        block and raises `LeaseLost`.
         """
         return leasing(self._calls, ttl_seconds)
 
     def mirror(
         self, prefix: bytes | str, *, parse: Callable[..., Parsed_co] | None = None
     ) -> AsyncHandle[AsyncMirror[Parsed_co]]:
-        """Follow all keys that begin with `prefix`: a mapping of entries by the rest of their keys.
+        """Keep a live local copy of the keys under `prefix`: a mapping from key, without the prefix, to entry.
 
             async with client.mirror("settings/") as settings:
                 print(settings["greeting"].text)
                 async for state in settings.states():
                     configure(state)
 
-        The mirror is complete when the block begins. During an outage it keeps the last state, and `age_seconds` rises.
+        The mirror is fully loaded when the block starts. During an outage it keeps its last state, and `age_seconds`
+        increases.
 
-        The result can also be a module's global. `await` then returns the mirror, which opens on first use in each
-        process and event loop, and lasts until the client is closed.
+        You can also store the returned handle in a module-level variable, and `await` it to get the mirror. The mirror
+        then opens on first use in each process and event loop, and stays open until the client is closed.
 
-        With `parse`, `mirror.settings` is the last valid result of `parse(**values)`; the values are text.
+        With `parse`, `mirror.settings` is the last valid result of `parse(**values)`, where the values are strings.
         """
         return AsyncHandle(self._calls, "mirror", mirror_source(state_prefix(prefix), parse))
 
@@ -94,7 +95,7 @@ class AsyncCoordination:
         timeout_seconds: float | None = None,
         parse: Callable[..., Parsed_co] | None = None,
     ) -> AsyncHandle[AsyncShared[Parsed_co]]:
-        """Share the JSON values under `prefix`: a mapping that plain functions change.
+        """Share the JSON values under `prefix` as a mapping that you modify with plain functions.
 
             def deposit(state, name, amount):
                 state[name] = state.get(name, 0) + amount
@@ -103,8 +104,8 @@ class AsyncCoordination:
                 await accounts.run(deposit, "ann", 5)
                 print(accounts["ann"])
 
-        Each `run` is atomic, durable and linearizable, and ends within `timeout_seconds`, by default the client's. The
-        result can be a module's global, as that of `mirror`.
+        Each `run` is atomic, durable and linearizable. It times out after `timeout_seconds`, which defaults to the
+        client's timeout. As with `mirror`, you can store the returned handle in a module-level variable.
 
         With `parse`, `shared.settings` is the last valid result of `parse(**values)`.
         """
@@ -114,12 +115,12 @@ class AsyncCoordination:
     def announce(
         self, key: bytes | str, value: bytes | str = b"", *, ttl_seconds: float = 10.0
     ) -> AbstractAsyncContextManager[AsyncAnnouncement]:
-        """Keep a key while a block runs, and for `ttl_seconds` at most after this process has died.
+        """Register a key for the duration of a block. If this process dies, the key expires after `ttl_seconds`.
 
             async with client.announce("services/web/host-3", "10.0.0.3:80"):
                 await serve()
 
-        A key that was lost, as by an outage, is put again. The block is never disturbed.
+        If the key is lost, for example in an outage, the client recreates it. The block is never interrupted.
         """
         return announcing(self._calls, key, value, ttl_seconds)
 
@@ -131,35 +132,37 @@ class AsyncCoordination:
         wait_seconds: float | None = None,
         max_attempts: int | None = None,
     ) -> AbstractAsyncContextManager[AsyncJob]:
-        """Wait for the oldest entry under `prefix` that no other client works on, and claim it while a block runs.
+        """Wait for the oldest unclaimed job under `prefix`, and claim it for the duration of a block.
 
             async with client.take("jobs/") as job:
                 await job.put("results/" + job.item.text, await work(job.item))
 
-        The entry is deleted if the block ends well. If the block raises, the job comes back after a pause that doubles
-        from 2 seconds to 5 minutes. After `max_attempts` it moves to `PREFIX.claims/#failed/`. A job is a lock, so what
-        it writes is applied only while it is held. Raises `TimeoutError` if no job is free within `wait_seconds`.
+        The job is deleted if the block exits normally. If the block raises, the job is retried with exponential
+        backoff, from 2 seconds to 5 minutes. After `max_attempts`, it moves to the dead-letter queue
+        `PREFIX.claims/#failed/`. A job is also a lock, so its writes are applied only while the claim is held. Raises
+        `TimeoutError` if no job is available within `wait_seconds`.
         """
         return taking(self._calls, queue_prefix(prefix), ttl_seconds, wait_seconds, max_attempts)
 
     def lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
     ) -> AsyncLockHandle:
-        """Hold a lock while a block runs. No other client has it then.
+        """Hold an exclusive lock for the duration of a block.
 
             async with client.lock("locks/printer") as lock:
                 lock.check()
                 print_page(fence=lock.fence)
                 await lock.put("printer/last", "page 7")
 
-        The lock's own `put`, `delete`, `update` and `transaction` are applied only while it is held. After
-        `ttl_seconds` without contact to this process, another client gets the lock. Before that, the block is cancelled
-        and `LockLost` raised. Others can read `value` with `leader`.
+        The lock's own `put`, `delete`, `update` and `transaction` are applied only while it is held. If this process
+        can't reach the cluster for `ttl_seconds`, another client can acquire the lock. Before that happens, the client
+        cancels the block and raises `LockLost`. Other clients can read `value` with `leader`.
 
-        Waits until the lock is free; after `wait_seconds` it raises `LockBusy`, or `timeout_seconds` later if no node
-        answers. It does so at once if this task has the lock. No name may contain another one, as `a/b` does `a`.
+        Entering the block waits until the lock is free. Raises `LockBusy` after `wait_seconds`, or `timeout_seconds`
+        later if no node responds, or immediately if this task already holds the lock. Lock names must not be nested,
+        such as `a` and `a/b`.
 
-        In place of a block, the result's `acquire` returns the lock, whose `release` gives it back.
+        To use the lock without a block, call `acquire` on the returned handle, and `release` on the acquired lock.
         """
         return self._lock(name, value, ttl_seconds, wait_seconds)
 
@@ -172,29 +175,30 @@ class AsyncCoordination:
         ttl_seconds: float = 10.0,
         wait_seconds: float | None = None,
     ) -> AsyncLockHandle:
-        """Hold one of `limit` places while a block runs: a lock that so many clients can have at a time.
+        """Hold one of a semaphore's `limit` slots for the duration of a block.
 
             async with client.semaphore("licences", 3) as place:
                 place.check()
                 render()
 
-        Clients get their places in order. All must name the same limit. All else is as with `lock`.
+        Clients acquire slots in arrival order, and must all use the same `limit`. Otherwise it works like `lock`.
         """
         return self._lock(name, value, ttl_seconds, wait_seconds, kind=one_of(limit))
 
     def read_lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
     ) -> AsyncLockHandle:
-        """Hold a lock together with other readers while a block runs. No client has its `write_lock` then.
+        """Hold a shared lock for the duration of a block. It excludes a `write_lock` with the same name.
 
-        Clients get the lock in order, so a reader waits for a writer that waits. All else is as with `lock`.
+        Clients acquire the lock in arrival order, so a reader queues behind a waiting writer. Otherwise it works like
+        `lock`.
         """
         return self._lock(name, value, ttl_seconds, wait_seconds, kind=READER)
 
     def write_lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
     ) -> AsyncLockHandle:
-        """Hold a lock alone, without any `read_lock` of that name. This is `lock` by another name."""
+        """Hold an exclusive lock, which also excludes any `read_lock` with the same name. An alias of `lock`."""
         return self.lock(name, value=value, ttl_seconds=ttl_seconds, wait_seconds=wait_seconds)
 
     def _lock(
@@ -237,7 +241,7 @@ class AsyncCoordination:
         ttl_seconds: float = 10.0,
         stop: Stop | None = None,
     ) -> T | None:
-        """Run `act` whenever this client is elected: one client at a time leads under a name.
+        """Run `act` whenever this client is elected leader. Each `name` has at most one leader at a time.
 
             async def schedule(term):
                 while True:
@@ -246,10 +250,11 @@ class AsyncCoordination:
 
             await client.lead("scheduler", schedule, value="host-3")
 
-        A term is a lock that is held. If it is lost, `act` is cancelled, and runs again after the next election.
-        Returns what `act` returns. Another client leads then, and also if this task is cancelled.
+        `act` receives the term, which is a held lock. If the lock is lost, `act` is cancelled, and runs again when this
+        client is re-elected. Returns the result of `act`. The client resigns when `act` finishes or this task is
+        cancelled.
 
-        The event `stop` ends the wait for an election, and the call returns None. It does not interrupt `act`.
+        Setting the `stop` event cancels the wait for election, and the call returns None. It does not interrupt `act`.
         """
         term: AsyncLock | None = None
         while True:
@@ -260,5 +265,5 @@ class AsyncCoordination:
                 return None
             except LockLost as lost:
                 if term is None or lost.lease_id != term.lease_id:
-                    # It is another lock, within `act`.
+                    # The error is from another lock, used inside `act`.
                     raise

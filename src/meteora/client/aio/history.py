@@ -1,4 +1,4 @@
-"""Reads of the history, and undo, on asyncio. The blocking twin is generated from this file."""
+"""History reads and undo on asyncio. The blocking twin is generated from this file."""
 
 from collections.abc import AsyncGenerator
 from typing import Final
@@ -20,16 +20,16 @@ MAX_PAGE_CHANGES: Final = 1_000
 
 
 class AsyncHistory:
-    """A store that can return to its past."""
+    """The client's methods for history and undo."""
 
     _calls: AsyncCalls
 
     async def history(
         self, key: bytes | str | None = None, *, prefix: bytes | str | None = None, limit: int | None = None
     ) -> AsyncGenerator[PastChange, None]:
-        """Yield the changes of a key, or of all keys that begin with `prefix`, newest first; or the latest `limit`.
+        """Yield the changes to a key, or to all keys that start with `prefix`, newest first.
 
-        The iteration ends at the oldest change that the cluster keeps.
+        The iteration stops after `limit` changes, or at the oldest change that has not been compacted.
         """
         given = prefix if key is None else key
         if given is None or None not in (key, prefix):
@@ -49,14 +49,14 @@ class AsyncHistory:
     async def plan_undo(
         self, revision: int | None = None, *, prefix: bytes | str | None = None, to: int | Time | None = None
     ) -> UndoPlan:
-        """Return the changes that take back one revision, or that return a prefix `to` a revision or a time.
+        """Plan an undo that reverts one `revision`, or restores `prefix` to the revision or time given in `to`.
 
             plan = await client.plan_undo(prefix="settings/", to="15m ago")
             await client.undo(plan)
 
-        Nothing is changed. Raises `HistoryGone` if the earlier state is compacted, and `InvalidRequest` if the plan
-        exceeds the limit of an undo. Also raises `InvalidRequest` if the time is uncertain by over two seconds and the
-        plan depends on that: the message names two revisions to choose between.
+        Planning changes no data. Raises `HistoryGone` if the earlier state is compacted, and `InvalidRequest` if the
+        plan exceeds the undo size limit. Also raises `InvalidRequest` if the time is uncertain by more than two seconds
+        and this affects the plan; the message then suggests two revisions to choose between.
         """
         calls, match = self._calls, None
         if revision is not None and prefix is None and to is None:
@@ -77,13 +77,13 @@ class AsyncHistory:
         return plan
 
     async def undo(self, plan: UndoPlan, *, skip_changed: bool = False) -> int:
-        """Carry out a plan, all of it or nothing. Return the new revision; 0 if the plan changes no key.
+        """Apply a plan atomically. Return the new revision, or 0 if the plan changes no key.
 
-        Raises `UndoConflict` if others have changed its keys since the plan was made. It raises that also if the plan
-        has `changed` steps, unless `skip_changed` is set, which only the plan of one revision allows.
+        Raises `UndoConflict` if the plan's keys were modified after planning, or if the plan has `changed` steps and
+        `skip_changed` is not set. `skip_changed` is allowed only for a single-revision plan.
 
-        Deleting a missing key returns the latest revision, as on etcd. An `undo` of that revision takes back another
-        write, which may be another client's.
+        Deleting a missing key returns the latest revision, as on etcd. An `undo` of that revision reverts a different
+        write, possibly another client's.
         """
         if skip_changed and plan.prefix is not None:
             raise ValueError("skip_changed is for one revision: a prefix plan reverts all newer changes")
@@ -98,7 +98,7 @@ class AsyncHistory:
 
 
 async def _has_other_plan(calls: AsyncCalls, plan: UndoPlan, match: Match) -> bool:
-    """Return whether an undo to any later candidate has another result."""
+    """Return whether an undo to any later candidate revision would give a different result."""
     changed = {as_bytes(step.key) for step in plan.steps if step.action != "leased"}
 
     async def alters(change: history_pb2.Change) -> bool:

@@ -1,4 +1,4 @@
-"""Retries on asyncio that continue while the cluster does not answer."""
+"""Unlimited retries on asyncio, for work that must outlast an outage."""
 
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 
 async def retry_forever(calls: AsyncCalls, work: Callable[[], Awaitable[T]]) -> T:
-    """Return the result of `work`, which only reads, when the cluster answers."""
+    """Run the read-only `work` and return its result. Retry transient errors until the client is closed."""
     while True:
         try:
             return await work()

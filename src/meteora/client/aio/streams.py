@@ -1,4 +1,4 @@
-"""Calls by etcd's API whose replies the asyncio client reads one by one."""
+"""Streaming calls to etcd's API for the asyncio client."""
 
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.core.etcd import etcd_metadata
@@ -10,9 +10,10 @@ from meteora.client.net.bidi_stream import BidiStream
 async def open_stream(
     calls: AsyncCalls, endpoint: str, method: Method[RequestT, ReplyT], request: RequestT, *, has_more: bool = False
 ) -> BidiStream[RequestT, ReplyT] | Failure:
-    """Make one attempt to begin a call, which the node ends if it has no leader.
+    """Make one attempt to open a stream. The node closes the stream if it has no leader.
 
-    Any other request to that endpoint logs in, and finds out the server of a new connection. This one does neither.
+    This function neither logs in nor verifies the server on a new connection. A regular request to the endpoint does
+    both.
     """
     etcd_id = calls.routes.etcd_id
     metadata = etcd_metadata(calls.login.etcd_token(calls.clock()) if etcd_id else "", needs_leader=True)

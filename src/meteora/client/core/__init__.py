@@ -1,1 +1,1 @@
-"""The decisions of both clients, without I/O: retries, outcomes, routing, request ids and logins."""
+"""Logic shared by both clients, without I/O: retries, outcomes, routing, request ids and logins."""

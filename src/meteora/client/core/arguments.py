@@ -1,4 +1,4 @@
-"""Checks and conversions of callers' arguments."""
+"""Argument validation and conversion."""
 
 import math
 import sys
@@ -8,9 +8,9 @@ from meteora.errors import ConfigurationError
 
 
 def as_bytes(value: bytes | str) -> bytes:
-    """Return bytes as they are, and text as UTF-8. Raises `TypeError` for anything else.
+    """Return bytes unchanged, and encode a string as UTF-8. Raise `TypeError` for other types.
 
-    Text that `key_text` has made of any bytes becomes those bytes.
+    This is the inverse of `key_text`, even for bytes that are not valid UTF-8.
     """
     if isinstance(value, str):
         return value.encode("utf-8", "surrogateescape")
@@ -20,17 +20,17 @@ def as_bytes(value: bytes | str) -> bytes:
 
 
 def key_text(key: bytes) -> str:
-    """Return a key as text. Bytes that are not UTF-8 become lone surrogates, as in the names of files."""
+    """Decode a key. Invalid UTF-8 bytes become lone surrogates, as in file names."""
     return key.decode("utf-8", "surrogateescape")
 
 
 def as_name(name: bytes | str) -> str:
-    """Return a name as a plain `str`. In an f-string, a member of an `Enum` of `str` would give another key."""
+    """Return a name as a plain `str`. An f-string would format a `str` enum member as a different key."""
     return key_text(as_bytes(name))
 
 
 def as_text(value: str | bytes) -> str:
-    """Return text as it is, and bytes as UTF-8. Raises `TypeError` for None, which would become an empty password."""
+    """Return a string, decoding bytes as UTF-8. Raise `TypeError` otherwise: None would be an empty password."""
     if isinstance(value, bytes):
         return value.decode()
     if not isinstance(value, str):
@@ -39,14 +39,14 @@ def as_text(value: str | bytes) -> str:
 
 
 def checked_int(name: str, value: int) -> int:
-    """Return an argument. Raise `TypeError` with its name unless it is an integer."""
+    """Return `value`. Raise `TypeError` if it is not an integer."""
     if not isinstance(value, int):
         raise TypeError(f"{name} is {value!r}: expected an integer")
     return value
 
 
 def checked_limit(name: str, value: int | None) -> int:
-    """Return a number of things, the largest one for None. Raise `ConfigurationError` if it is below 1."""
+    """Return a limit, or `sys.maxsize` for None. Raise `ConfigurationError` if it is below 1."""
     if value is None:
         return sys.maxsize
     if checked_int(name, value) < 1:
@@ -55,7 +55,7 @@ def checked_limit(name: str, value: int | None) -> int:
 
 
 def checked_number(name: str, value: float) -> float:
-    """Return an argument. Raise `TypeError` with its name unless it is a number, `ConfigurationError` for NaN."""
+    """Return `value`. Raise `TypeError` if it is not a number, and `ConfigurationError` for NaN."""
     if not isinstance(value, int | float):
         raise TypeError(f"{name} is {value!r}: expected a number")
     if math.isnan(value):
@@ -64,12 +64,12 @@ def checked_number(name: str, value: float) -> float:
 
 
 def checked_wait(seconds: float | None) -> float | None:
-    """Return `wait_seconds`. None means no limit, and a negative number is a deadline that has passed."""
+    """Validate and return `wait_seconds`. None means no timeout; a negative value means it has already expired."""
     return None if seconds is None else checked_number("wait_seconds", seconds)
 
 
 def is_met(result: object) -> bool:
-    """Return whether the result of a condition is true. Raise `TypeError` for a lazy one, which is always true."""
+    """Return a predicate's result as a bool. Raise `TypeError` for an awaitable or generator (always truthy)."""
     if isawaitable(result) or isgenerator(result) or isasyncgen(result):
         if iscoroutine(result):
             result.close()
@@ -80,7 +80,7 @@ def is_met(result: object) -> bool:
 
 
 def checked_seconds(name: str, seconds: float) -> float:
-    """Return a time span. Raise `TypeError` unless it is a number, `ConfigurationError` unless finite and above 0."""
+    """Return a duration. Raise `TypeError` for a non-number, and `ConfigurationError` unless finite and positive."""
     if not (math.isfinite(checked_number(name, seconds)) and seconds > 0):
         raise ConfigurationError(f"{name} is {seconds}: expected a number of seconds above 0")
     return seconds

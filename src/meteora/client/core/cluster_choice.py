@@ -1,15 +1,16 @@
-"""The choice of one cluster, if a client's endpoints belong to several.
+"""Cluster selection, for a client whose endpoints may belong to several clusters.
 
-A client names its cluster in each request, and nodes of other clusters reject the request. The client chooses before
-its first request, and again when a node of another cluster answers. This module does no I/O. Rules:
+The client sends its cluster id with each request, and nodes of other clusters reject the request. The client selects a
+cluster before its first request, and again when a node of another cluster responds. This module does no I/O. Rules:
 
-- A cluster is alive if one of its nodes knows a leader, or a majority of its voters answers. A busy node answers, but
-  without its status: with auth, a node needs a leader to check a token that it does not know.
-- A client stays with its cluster while that is alive. Otherwise it follows the only live one, such as a restored one.
-- A lone founder may be a member that has lost its data. The client ignores it if another cluster lists it, if a
-  node is busy, or if members of the client's cluster are silent.
-- Silence in a survey shorter than `STATUS_SECONDS` proves nothing: the node may be slow. The client then stays with its
-  cluster. A new client chooses only a cluster that has most of its endpoints.
+- A cluster is alive if one of its nodes knows a leader, or a quorum of its voters responds. A busy node responds with
+  an error instead of its status: with auth, a node needs a leader to check an unknown token.
+- The client keeps its cluster while it is alive. Otherwise it switches if exactly one other cluster is alive, such as a
+  restored cluster.
+- A node that bootstrapped a cluster alone may be a member that lost its data. The client ignores it if another cluster
+  lists it, if a node is busy, or if members of the client's cluster don't respond.
+- A timeout shorter than `STATUS_SECONDS` proves nothing, because the node may be slow. The client then keeps its
+  cluster, and a new client selects a cluster only if most endpoints belong to it.
 """
 
 from collections.abc import Mapping, Sequence
@@ -22,7 +23,7 @@ from meteora.errors import NotApplied, Unauthenticated
 from meteora.pb.raft_pb2 import NodeStatusReply
 
 STATUS_SECONDS: Final = 1.0
-"""Seconds for a node to return its status, for which it needs no other node. One without an answer is unreachable."""
+"""Status request timeout in seconds, after which a node counts as unreachable. A node serves its status locally."""
 
 _BUSY: Final = frozenset({AttemptOutcome.NOT_APPLIED, AttemptOutcome.OVERLOADED})
 
@@ -31,10 +32,10 @@ Survey = Mapping[str, NodeStatusReply | Failure]
 
 
 def endpoints_to_compare(routes: Routes, endpoint: str, status: NodeStatusReply) -> list[str]:
-    """Return the endpoints to ask before the client may use the cluster that has answered at `endpoint`."""
+    """Return the endpoints to probe before the client may use the cluster that responded at `endpoint`."""
     covered = {endpoint}
     if status.leader_id and not routes.cluster_id:
-        # The usual first request: all endpoints are members, and so a silent one costs no time.
+        # Skip members. Usually all endpoints are members, so an unresponsive one does not delay the first request.
         covered |= _endpoints_of_members(endpoint, status)
     return [each for each in routes.endpoints if each not in covered]
 
@@ -44,9 +45,10 @@ def _endpoints_of_members(endpoint: str, status: NodeStatusReply) -> set[str]:
 
 
 def choose_cluster(routes: Routes, survey: Survey, seconds: float = STATUS_SECONDS) -> int:
-    """Return the id of the cluster to use; 0 if it is too early to choose the first one.
+    """Return the id of the cluster to use, or 0 if a new client can't select one yet.
 
-    The nodes had `seconds` to answer. Raises `NotApplied` if a new client finds several live clusters.
+    `seconds` is the timeout that the status requests had. Raise `NotApplied` if a new client finds several live
+    clusters.
     """
     chosen = _choose(routes, survey)
     if seconds >= STATUS_SECONDS or not any(isinstance(each, Failure) and each.is_silence for each in survey.values()):
@@ -55,7 +57,7 @@ def choose_cluster(routes: Routes, survey: Survey, seconds: float = STATUS_SECON
 
 
 def _has_most_endpoints(cluster_id: int, routes: Routes, survey: Survey) -> bool:
-    """Return whether most endpoints have answered for this cluster, or are those of its members."""
+    """Return whether most endpoints responded with this cluster id or are listed as its members."""
     own: set[str] = set()
     for endpoint, each in survey.items():
         if not isinstance(each, Failure) and each.cluster_id == cluster_id:
@@ -65,7 +67,7 @@ def _has_most_endpoints(cluster_id: int, routes: Routes, survey: Survey) -> bool
 
 def _choose(routes: Routes, survey: Survey) -> int:
     if any(isinstance(each, Failure) and each.error is Unauthenticated for each in survey.values()):
-        return routes.cluster_id  # The client logs in there with its next attempt, and chooses then.
+        return routes.cluster_id  # The next attempt at that endpoint logs in and repeats the selection.
     answers = {endpoint: each for endpoint, each in survey.items() if not isinstance(each, Failure)}
     busy = {endpoint for endpoint, each in survey.items() if isinstance(each, Failure) and each.outcome in _BUSY}
     members = set(routes.members.values())
@@ -90,7 +92,7 @@ def _choose(routes: Routes, survey: Survey) -> int:
 
 
 def _claims(other: NodeStatusReply, founder: NodeStatusReply) -> bool:
-    """Return whether a cluster of several members has one at the founder's address."""
+    """Return whether `other` is in a multi-node cluster that has a member at the address of `founder`."""
     addresses = {each.address.kv_address for each in other.members}
     return len(addresses) > 1 and any(each.address.kv_address in addresses for each in founder.members)
 

@@ -1,12 +1,12 @@
-"""The differences of a real etcd from Meteora. No I/O.
+"""Support for real etcd servers. No I/O.
 
 Rules:
 
-- A server is an etcd if it lacks Meteora's status request, and lists its members by etcd's API.
-- An etcd does not check which cluster a request is for, and a server can be swapped at its address. So a connection
-  carries etcd's API only after its own status request has shown the expected server.
-- The client uses only the endpoints that the user has named. etcd's default settings give every member the URL
-  localhost:2379 and one cluster id, so the client could not tell a member from another etcd.
+- A server is etcd if it does not implement Meteora's status request, but serves etcd's `MemberList`.
+- etcd does not check a request's cluster id, and the server at an address can be replaced. So the client sends etcd API
+  requests on a connection only after a status request on that connection has verified the server.
+- The client uses only the configured endpoints. With default settings, every etcd server has the URL localhost:2379 and
+  the same cluster id, so the client could not distinguish a member from an unrelated server.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -21,23 +21,23 @@ from meteora.pb import common_pb2, kv_pb2, raft_pb2
 from meteora.pb.etcd import rpc_pb2
 
 METEORA: Final = 0
-"""The `etcd_id` of a Meteora cluster. That of an etcd is its cluster id."""
+"""The `etcd_id` of a Meteora cluster. For an etcd cluster, `etcd_id` is the cluster id."""
 
 ANY_ETCD: Final = -1
-"""The `etcd_id` in the status request and the login that come before the cluster id is known."""
+"""The `etcd_id` for status and login requests that are sent before the cluster id is known."""
 
 NEEDS_LEADER: Final[Header] = (b"hasleader", b"true")
-"""Makes a member without a leader reject a request before it does anything, and end a watch."""
+"""A header that makes a member without a leader reject a request without processing it, or close a watch."""
 
 Status = raft_pb2.NodeStatusReply | rpc_pb2.MemberListResponse
-"""The replies that show which server is there."""
+"""The reply types that identify a server."""
 
 _VERSION: Final = "etcd"
-"""Marks the status of an etcd."""
+"""The `version` value that marks a status as coming from etcd."""
 
 
 class Translation(NamedTuple):
-    """A method of etcd's API in place of one of Meteora's."""
+    """The etcd equivalent of a Meteora method, with converters for the request and the reply."""
 
     method: Method[Any, Any]
     request: Callable[[Any], Any]
@@ -65,16 +65,16 @@ TRANSLATIONS: Final[Mapping[str, Translation]] = {
         lambda response: kv_pb2.DeleteReply(revision=response.header.revision),
     ),
 }
-"""By the path of Meteora's method."""
+"""Translations by Meteora method path."""
 
 
 def needs_meteora(method: Method[Any, Any]) -> bool:
-    """Return whether an etcd has nothing like this method."""
+    """Return whether etcd has no equivalent of this method."""
     return not (method.is_etcds or method.path in TRANSLATIONS)
 
 
 def etcd_metadata(token: str, *, needs_leader: bool) -> list[Header]:
-    """Return the metadata of a request to an etcd."""
+    """Return the metadata for a request to etcd."""
     metadata = [NEEDS_LEADER] if needs_leader else []
     return [*metadata, (b"token", token.encode())] if token else metadata
 
@@ -82,9 +82,10 @@ def etcd_metadata(token: str, *, needs_leader: bool) -> list[Header]:
 def etcd_status(
     response: rpc_pb2.MemberListResponse, endpoint: str, known: Collection[str], *, has_leader: bool
 ) -> raft_pb2.NodeStatusReply:
-    """Return the status of the etcd at `endpoint`. Its members have addresses only if these are `known`.
+    """Build a node status for the etcd server at `endpoint`. Include other members' addresses only if in `known`.
 
-    A member with a leader stands in for it: etcd 3.6.0 names the leader only to root, and every member forwards.
+    A member that has a leader is reported as the leader: etcd 3.6.0 reveals the real leader only to root, and every
+    member forwards requests.
     """
     own_id = response.header.member_id
     status = raft_pb2.NodeStatusReply(
@@ -102,7 +103,7 @@ def etcd_status(
 
 
 def etcd_id_of(status: Status) -> int:
-    """Return the `etcd_id` of the server that has answered a status request."""
+    """Return the `etcd_id` of the server that sent `status`."""
     if isinstance(status, rpc_pb2.MemberListResponse):
         return status.header.cluster_id
     return status.cluster_id if status.version == _VERSION else METEORA

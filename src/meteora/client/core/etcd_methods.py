@@ -1,4 +1,4 @@
-"""The methods that need revisions: most are those of etcd's API, for ranges, watches and leases."""
+"""RPC methods that require revisions. Most belong to etcd's API for ranges, watches and leases."""
 
 from collections.abc import Callable
 from dataclasses import replace
@@ -24,7 +24,7 @@ EtcdResponse = (
     | rpc_pb2.MemberListResponse
     | rpc_pb2.StatusResponse
 )
-"""Responses to single requests. The header of each has the node's term."""
+"""Responses to single etcd API requests. Each header contains the node's term."""
 
 PlainReply = (
     copy_pb2.CopyReply
@@ -35,7 +35,7 @@ PlainReply = (
     | round_pb2.EnterReply
     | round_pb2.LeaveReply
 )
-"""Replies that tell nothing about the cluster."""
+"""Replies that carry no member list, leader or term."""
 
 Answer = MemberReply | EtcdResponse | PlainReply
 AnswerT = TypeVar("AnswerT", bound=Answer)
@@ -66,9 +66,9 @@ def _method(
 
 
 def _excludes_itself(transaction: rpc_pb2.TxnRequest) -> bool:
-    """Return whether the writes of a transaction make one of its conditions false for ever.
+    """Return whether a transaction's writes make one of its own conditions permanently false.
 
-    The condition that a key is absent is not enough: it holds again after another client has deleted the key.
+    A condition that a key is absent does not qualify: it holds again if another client deletes the key.
     """
     if not all(each.HasField("request_range") for each in transaction.failure):
         return False
@@ -88,7 +88,7 @@ TRANSACTION: Final = _method(
     _KV, "Txn", "transaction", rpc_pb2.TxnRequest, rpc_pb2.TxnResponse, is_write=True, is_harmless=_excludes_itself
 )
 READ_TRANSACTION: Final = replace(TRANSACTION, name="read", is_write=False, is_read=True)
-"""A transaction that changes nothing."""
+"""A read-only transaction."""
 DELETE_RANGE: Final = _method(
     _KV, "DeleteRange", "delete", rpc_pb2.DeleteRangeRequest, rpc_pb2.DeleteRangeResponse, is_write=True
 )
@@ -109,12 +109,12 @@ ETCD_PROBE: Final = replace(
     _method(_CLUSTER, "MemberList", "status request", rpc_pb2.MemberListRequest, rpc_pb2.MemberListResponse),
     names_cluster=False,
 )
-"""Finds out which cluster an etcd belongs to."""
+"""The request that identifies an etcd server's cluster."""
 ETCD_STATUS: Final = _method(_MAINTENANCE, "Status", "status request", rpc_pb2.StatusRequest, rpc_pb2.StatusResponse)
 ETCD_SNAPSHOT: Final = _method(_MAINTENANCE, "Snapshot", "snapshot", rpc_pb2.SnapshotRequest, rpc_pb2.SnapshotResponse)
 WATCH: Final = _method(_WATCH, "Watch", "watch", rpc_pb2.WatchRequest, rpc_pb2.WatchResponse)
 LEASE_GRANT: Final = _method(_LEASE, "LeaseGrant", "lease grant", rpc_pb2.LeaseGrantRequest, rpc_pb2.LeaseGrantResponse)
-"""Not a write: if the answer is lost, so is the lease, and it ends unused."""
+"""A lease grant. It is not treated as a write: if the response is lost, the lease expires unused."""
 LEASE_REVOKE: Final = _method(
     _LEASE,
     "LeaseRevoke",
@@ -127,7 +127,7 @@ LEASE_REVOKE: Final = _method(
 LEASE_KEEP_ALIVE: Final = _method(
     _LEASE, "LeaseKeepAlive", "lease renewal", rpc_pb2.LeaseKeepAliveRequest, rpc_pb2.LeaseKeepAliveResponse
 )
-"""One request on a stream of its own, so it has one response."""
+"""A lease renewal. Each request uses its own stream, so the call has one response."""
 LEASE_TIME_TO_LIVE: Final = _method(
     _LEASE, "LeaseTimeToLive", "lease lookup", rpc_pb2.LeaseTimeToLiveRequest, rpc_pb2.LeaseTimeToLiveResponse
 )

@@ -1,12 +1,13 @@
-"""The leases that keys with a time to live share. No I/O.
+"""Shared leases for keys with a TTL. No I/O.
 
-A lease lasts a little longer than its keys need, and takes further keys until that reserve is half used.
+A lease lasts slightly longer than its keys' TTL. It accepts more keys while at least half a rounding step of that
+margin remains.
 
 Rules:
 
-- A key never expires early: the client counts a lease's time from when it *sent* the request for it.
+- A key never expires early: the client measures a lease's TTL from when it *sent* the grant request.
 - A lease belongs to one client in one process, has a bounded number of keys, and is never renewed.
-- Only keys with nearly the same time share a lease, because etcd starts each lease again after an election.
+- Only keys with similar TTLs share a lease, because etcd restarts every lease's TTL after an election.
 """
 
 from itertools import count
@@ -17,10 +18,10 @@ from meteora.client.core.processes import PerProcess
 from meteora.pb.etcd import rpc_pb2
 
 MAX_KEYS: Final = 1_000
-"""Puts that share a lease. Other writes wait while a node deletes more keys, and with auth each put checks them all."""
+"""Maximum puts per lease. Expiring more keys at once delays other writes, and with auth each put checks every key."""
 
 STEPS: Final = 32
-"""Times to live are rounded up in steps: whole seconds, or between a 32nd and a 64th of the time if that is more."""
+"""Divisor for TTL rounding. TTLs are rounded up to a step of 1/64 to 1/32 of the TTL, but at least one second."""
 
 
 def _step_seconds(ttl_seconds: float) -> int:
@@ -28,32 +29,32 @@ def _step_seconds(ttl_seconds: float) -> int:
 
 
 def grant_request(seconds: int) -> rpc_pb2.LeaseGrantRequest:
-    """Return the request for a lease. A time that its field can't hold becomes one that the node refuses."""
+    """Build a lease grant request. Clamp the TTL to the int64 maximum, which the node rejects."""
     return rpc_pb2.LeaseGrantRequest(TTL=min(seconds, (1 << 63) - 1))
 
 
 def lease_seconds(ttl_seconds: float) -> int:
-    """Return the time of the lease for a key: less than two steps more than the key needs."""
+    """Return the lease TTL for a key's TTL: round up to a step, and add one more step."""
     step = _step_seconds(ttl_seconds)
     return (ceil(ttl_seconds / step) + 1) * step
 
 
 class SharedLease:
-    """A lease that nobody renews."""
+    """A lease that several keys share and that is never renewed."""
 
     def __init__(self, lease_id: int, cluster_id: int, ends_at: float) -> None:
         self.lease_id = lease_id
         self.cluster_id = cluster_id
         self.ends_at = ends_at
-        """The lease's earliest end, by the calls' lease clock."""
+        """The earliest time at which the lease can expire, on `lease_clock`."""
         self.has_keys = False
-        """Whether a put has succeeded."""
+        """Whether a put with this lease has succeeded."""
         self.puts = count(2)
-        """The numbers of further puts; the first is that of the caller that has asked for the lease."""
+        """The put counter. It starts at 2, because the caller that requested the lease makes the first put."""
 
 
 class SharedLeases:
-    """The latest lease of each length. Safe for threads."""
+    """The newest shared lease for each lease TTL. Thread-safe."""
 
     def __init__(self) -> None:
         self._leases: PerProcess[dict[int, SharedLease]] = PerProcess(dict)
@@ -63,16 +64,16 @@ class SharedLeases:
         lease = self._leases.get().get(lease_seconds(ttl_seconds))
         if lease is None or lease.cluster_id != cluster_id:
             return None
-        # The half step is for the put's way to the cluster.
+        # The half step allows for the put's latency.
         has_time = lease.ends_at >= now + ttl_seconds + _step_seconds(ttl_seconds) / 2
         return lease if has_time and next(lease.puts) <= MAX_KEYS else None
 
     def add(self, ttl_seconds: float, lease: SharedLease) -> None:
-        """Offer a new lease to later puts."""
+        """Make a new lease available to later puts."""
         self._leases.get()[lease_seconds(ttl_seconds)] = lease
 
     def drop(self, ttl_seconds: float, lease: SharedLease) -> None:
-        """Offer a lease no longer."""
+        """Stop using a lease for new puts."""
         leases, seconds = self._leases.get(), lease_seconds(ttl_seconds)
         if leases.get(seconds) is lease:
             leases.pop(seconds, None)

@@ -1,4 +1,4 @@
-"""Checks of the answer to an export. A node of an earlier release ignores the options that it does not know."""
+"""Validation of export responses. A node with an older release ignores options that it does not know."""
 
 from meteora.client.errors import NotSupported
 from meteora.observability.logs import get_logger
@@ -8,7 +8,7 @@ _log = get_logger("client")
 
 
 def ensure_heeded(request: ExportReq, part: ExportPart) -> None:
-    """Raise `NotSupported` if a part shows that the node exports other keys than were asked for."""
+    """Raise `NotSupported` if a chunk shows that the node ignored `revision` or `without_leased`."""
     if part.revision != request.revision:
         raise NotSupported("the node runs an earlier release, which can't export a past revision: use another node")
     if request.without_leased and not part.HasField("included_leased_keys"):
@@ -24,7 +24,7 @@ def included_leased(request: ExportReq, last: ExportPart) -> int | None:
 
 
 def warn_of_leased(keys: int | None) -> None:
-    """Log that an export has keys with a lease; None: it may have some."""
+    """Log a warning that an export contains leased keys. `keys` is their count, or None if unknown."""
     _log.warning(
         "the export may have keys with a lease" if keys is None else "the export has keys with a lease",
         keys="unknown" if keys is None else keys,

@@ -1,4 +1,4 @@
-"""Servers and libraries under which the client's event loop can't work, each with its cure."""
+"""Detection of application servers and libraries that break the client's event loop."""
 
 import sys
 import warnings
@@ -18,19 +18,19 @@ _UWSGI_MASTER: Final = (
 
 
 def is_green(module: str) -> bool:
-    """Return whether eventlet has replaced a module."""
+    """Return whether eventlet has monkey-patched a module."""
     is_patched = getattr(sys.modules.get("eventlet.patcher"), "is_monkey_patched", None)
     return bool(is_patched and is_patched(module))
 
 
 def refuse_eventlet(*, needs_thread: bool = True) -> None:
-    """Raise `RuntimeError` if eventlet has replaced the sockets, or if an event loop would block all its threads."""
+    """Raise `RuntimeError` if eventlet has patched sockets, or if an event loop would block all green threads."""
     if is_green("socket") or (needs_thread and is_green("thread") and not is_green("select")):
         raise RuntimeError(_EVENTLET)
 
 
 def warn_of_uwsgi() -> None:
-    """Warn if uWSGI would not run a thread of this process, or would fork while that holds the interpreter's lock."""
+    """Warn if uWSGI would not run background threads, or could fork while such a thread holds the GIL."""
     uwsgi = sys.modules.get("uwsgi")
     if uwsgi is None or not hasattr(uwsgi, "opt"):
         return
@@ -42,5 +42,5 @@ def warn_of_uwsgi() -> None:
 
 
 def _is_on(option: object) -> bool:
-    """Return whether an option of uWSGI is set. A value from a file is bytes."""
+    """Return whether a uWSGI option is enabled. Values from a configuration file are bytes."""
     return option.lower() not in (b"false", b"off", b"no", b"0") if isinstance(option, bytes) else bool(option)

@@ -13,13 +13,13 @@ from meteora.pb import auth_pb2
 from meteora.pb.etcd import rpc_pb2
 
 _ASKS_FOR_LOGIN: Final = "none"
-"""A token that no node accepts. Without it, a node with `--cert-users` would serve the user of the certificate."""
+"""An invalid token that forces a login. Without it, a node with `--cert-users` would use the certificate's user."""
 
 DISABLED_SECONDS: Final = 5.0
-"""Seconds for which requests to an etcd without auth omit that token. etcd 3.5.1 would reject it even then."""
+"""Seconds to omit the invalid token after etcd reports that auth is disabled. etcd 3.5.1 would still reject it."""
 
 NO_LOGIN: Final = "can't log in: "
-"""The beginning of the reason if a node did not serve a login."""
+"""The prefix of the failure reason when a node could not serve a login."""
 
 
 class Login:
@@ -38,26 +38,26 @@ class Login:
 
     @property
     def metadata(self) -> tuple[tuple[str, str], ...] | None:
-        """Return the metadata of each request."""
+        """The authorization metadata for requests; None if there is no token."""
         return (("authorization", f"Bearer {self.token}"),) if self.token else None
 
     @property
     def request(self) -> auth_pb2.AuthenticateReq:
-        """Return the login request."""
+        """The login request for Meteora."""
         return auth_pb2.AuthenticateReq(name=self._username or "", password=self._password or "")
 
     @property
     def etcd_request(self) -> rpc_pb2.AuthenticateRequest:
-        """Return the login request for an etcd."""
+        """The login request for etcd."""
         return rpc_pb2.AuthenticateRequest(name=self._username or "", password=self._password or "")
 
     @property
     def has_token(self) -> bool:
-        """Return whether a login has succeeded."""
+        """Whether the client has a token from a successful login."""
         return self.token != self._no_token
 
     def etcd_token(self, now_seconds: float) -> str:
-        """Return the token that a request to an etcd carries; empty if it carries none."""
+        """Return the token to send to etcd, or an empty string for none."""
         return self.token if self.has_token or now_seconds >= self._disabled_until else ""
 
     def forget(self, token: str) -> None:
@@ -73,7 +73,7 @@ class Login:
     def took_from_etcd(
         self, result: rpc_pb2.AuthenticateResponse | Failure, rejected: str, now_seconds: float
     ) -> Failure | None:
-        """Do as `took` for the answer of an etcd."""
+        """Process a login result from etcd. Return the failure, or None if the request can be retried."""
         if isinstance(result, Failure) and result.error is ChangeRefused:
             self._disabled_until = now_seconds + DISABLED_SECONDS
         elif isinstance(result, Failure) and result.error is InvalidRequest:
@@ -83,7 +83,7 @@ class Login:
     def took(
         self, result: auth_pb2.AuthenticateReply | rpc_pb2.AuthenticateResponse | Failure, rejected: str
     ) -> Failure | None:
-        """Replace a rejected token by that of a login. Return the failure if there is none."""
+        """Replace the `rejected` token after a login. Return the failure, or None if the request can be retried."""
         if not isinstance(result, Failure):
             self.token = result.token
             return None

@@ -1,6 +1,6 @@
-"""Conversion of requests to bytes, and of bytes to replies.
+"""Request encoding and reply decoding.
 
-A request that can't be encoded was certainly not applied. A reply that can't be decoded says nothing about its request.
+A request that can't be encoded was certainly not applied. If a reply can't be decoded, the outcome is unknown.
 """
 
 from collections.abc import Callable
@@ -17,19 +17,19 @@ T = TypeVar("T")
 
 
 def made(make: Callable[[], T]) -> T | Failure:
-    """Return a request, or its bytes, or why it can't be sent."""
+    """Call `make` to build or encode a request. Return a `Failure` if it is too large or memory runs out."""
     try:
         return make()
     except MemoryError:
         return Failure(AttemptOutcome.REFUSED, "this process does not have enough memory to encode it", NotApplied)
     except EncodeError:
-        # Protobuf raises the same error for both.
+        # Protobuf raises the same error for an oversized message and for lack of memory.
         reason = "it exceeds protobuf's limit of 2 GiB, or this process does not have enough memory to encode it"
         return Failure(AttemptOutcome.REFUSED, reason, InvalidRequest)
 
 
 def reply_of(method: Method[Any, ReplyT], data: bytes) -> ReplyT | CallFailed:
-    """Return the reply in `data`."""
+    """Decode a reply. Return `CallFailed` if it is malformed."""
     try:
         return method.reply_type.FromString(data)
     except DecodeError:

@@ -1,4 +1,4 @@
-"""The remote procedures that a client calls: their paths from the protos, and their types."""
+"""The RPC methods that a client calls, with their paths and message types."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -13,8 +13,9 @@ RequestT = TypeVar("RequestT", bound=Message)
 ReplyT = TypeVar("ReplyT", bound=Message)
 
 MAX_BATCH_BYTES: Final = 64 * 1024
-"""Bytes of the operations in one batch. Every node accepts a message of this length, whatever its --max-request-bytes.
-With such a message, the cost of the call itself is small."""
+"""Maximum bytes of operations per batch. Every node accepts this size regardless of --max-request-bytes, and at this
+size the per-call overhead is small.
+"""
 
 MemberReply = (
     kv_pb2.GetReply
@@ -29,36 +30,36 @@ MemberReply = (
     | auth_pb2.RoleGetReply
     | auth_pb2.UserGetReply
 )
-"""Replies that name the members and the leader, too."""
+"""Replies that also carry the member list and the leader."""
 
 
 @dataclass(frozen=True, slots=True)
 class Method(Generic[RequestT, ReplyT]):
-    """One remote procedure."""
+    """An RPC method."""
 
     path: str
     name: str
-    """Name in messages to users."""
+    """The name used in error messages."""
     request_type: type[RequestT]
     reply_type: type[ReplyT]
     is_write: bool = False
-    """Whether it changes data, so that its outcome matters without an answer."""
+    """Whether the method changes data, so that a lost response leaves its outcome unknown."""
     is_read: bool = False
-    """Whether it only reads keys, so that it goes to the preferred endpoints first."""
+    """Whether the method only reads keys, and therefore goes to the preferred endpoints first."""
     needs_majority: bool = True
-    """Whether a node needs other nodes to answer."""
+    """Whether a node needs a quorum to serve the method."""
     operation: str = ""
-    """Its field in `kv_pb2.Operation`; empty if it can't be part of a batch."""
+    """The method's field name in `kv_pb2.Operation`; empty if it can't be batched."""
     needs_revisions: bool = False
-    """Whether it needs a cluster with revisions. Its responses name neither the members nor the leader."""
+    """Whether the method requires revisions. The client gets no member list or leader from its responses."""
     is_etcds: bool = False
-    """Whether it belongs to etcd's API."""
+    """Whether the method belongs to etcd's API."""
     is_harmless: Callable[[RequestT], bool] | None = None
-    """Returns whether a write can be sent twice without a request id; None if it never can."""
+    """A predicate for whether a write is safe to retry without a request id; None if it never is."""
     names_cluster: bool = True
-    """Whether only the client's cluster may serve it. False for requests that come before the choice of one."""
+    """Whether requests carry the cluster id. False for requests that may precede cluster selection."""
     metadata: tuple[tuple[bytes, bytes], ...] = ()
-    """Metadata of each call."""
+    """Extra metadata sent with each call."""
 
 
 def path_of(file: FileDescriptor, service: str, method: str) -> str:
@@ -105,11 +106,11 @@ NODE_STATUS: Final = Method(
     needs_majority=False,
 )
 PROBE: Final = replace(NODE_STATUS, names_cluster=False)
-"""Finds out which cluster an endpoint belongs to."""
+"""A status request without a cluster id, which identifies an endpoint's cluster."""
 STATUS_WITH_CONNECTIONS: Final = replace(NODE_STATUS, metadata=((b"meteora-connections", b"true"),))
-"""Also asks which members the node is connected to."""
+"""A status request that also returns which members the node is connected to."""
 MEMBERS_TO_CHANGE: Final = replace(NODE_STATUS, name=CHANGE_CONFIG.name, needs_majority=True)
-"""The first request of a membership change. Its errors name the change, of which it is a part."""
+"""The status request that precedes a membership change. Its errors are reported as errors of that change."""
 
 TRANSFER_LEADERSHIP: Final = Method(
     path_of(raft_pb2.DESCRIPTOR, "RaftService", "TransferLeadership"),
@@ -161,7 +162,7 @@ AUTHENTICATE: Final = replace(
 AUTH_STATUS: Final = replace(
     _auth_method("AuthStatus", "status request", common_pb2.Null, auth_pb2.AuthStatusReply), names_cluster=False
 )
-"""Served without a login, which the choice of a cluster would need."""
+"""The auth status request. It needs no login, so it skips cluster selection, which would need one."""
 AUTH_ENABLE: Final = _auth_method(
     "AuthEnable", "request to enable auth", common_pb2.Null, auth_pb2.AuthReply, is_write=True
 )

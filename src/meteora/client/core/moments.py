@@ -1,4 +1,4 @@
-"""Revisions and times, as callers name a moment of the past."""
+"""Parsing and validation of the revisions and times that identify a past state."""
 
 import re
 from datetime import UTC, datetime, time, timedelta
@@ -12,7 +12,7 @@ from meteora.errors import ConfigurationError
 MAX_REVISION: Final = (1 << 63) - 1
 
 CLOCK_ERROR: Final = timedelta(minutes=1)
-"""A time that is further ahead of this machine's clock is a mistake, most likely of the time zone."""
+"""Tolerated clock skew. A time further in the future is rejected; the likely cause is a wrong time zone."""
 
 Time = datetime | timedelta | str
 """A time, an age, or either as text: `15m ago`, `2026-03-01 14:30`, `14:30`. Without a zone, a time is local."""
@@ -23,7 +23,7 @@ _TIME_OF_DAY: Final = re.compile(r"\d\d?:")
 
 
 def checked_revision(name: str, revision: int, *, first: int = 1) -> int:
-    """Return a revision. Raise `TypeError` unless it is an integer, and `ConfigurationError` if no store has it."""
+    """Return `revision`. Raise `TypeError` if it has the wrong type, and `ConfigurationError` if it is out of range."""
     if isinstance(revision, bool | Count):
         raise TypeError(f"{name} is {revision}: expected a revision, not a boolean or a number of keys")
     if not first <= checked_int(name, revision) <= MAX_REVISION:
@@ -32,13 +32,13 @@ def checked_revision(name: str, revision: int, *, first: int = 1) -> int:
 
 
 def past_time(at: Time, now: datetime) -> datetime:
-    """Return a time with its zone. Raise `ConfigurationError` if it is malformed, ambiguous, or in the future."""
+    """Convert `at` to a UTC datetime. Raise `ConfigurationError` if it is malformed, ambiguous, or in the future."""
     if not isinstance(at, Time):
         raise TypeError(f"the time is {at!r}: expected a datetime, a timedelta, or text such as '15m ago'")
     try:
         given = _parsed(at.strip(), now) if isinstance(at, str) else at
         found = (now - given if isinstance(given, timedelta) else given).astimezone(UTC)
-        # Unlike a datetime, text has no fold to say which side of a change of the clocks it means.
+        # Unlike a datetime, a string has no `fold` to disambiguate a daylight saving time transition.
         other = given.replace(fold=1).astimezone(UTC) if isinstance(at, str) and isinstance(given, datetime) else found
     except (ValueError, OverflowError):
         examples = "'15m ago', '1h30m ago', 14:30, '2026-03-01 14:30' or 2026-03-01T14:30:00Z"
@@ -60,5 +60,5 @@ def _parsed(text: str, now: datetime) -> datetime | timedelta:
 
 
 def time_text(moment: datetime) -> str:
-    """Return a time in the local zone, as `past_time` reads it. It is rounded up, so it stays after its write."""
+    """Format a time in the local zone for `past_time`. Round up to a second, so that it never precedes its write."""
     return (moment + timedelta(microseconds=-moment.microsecond % 1_000_000)).astimezone().isoformat()

@@ -1,6 +1,6 @@
-"""The outcome of a request after a failed attempt.
+"""Classification of failed attempts by outcome.
 
-Rule: a request that was sent counts as not applied only if a node says so. In all other cases, its outcome is unknown.
+Rule: a request that was sent counts as not applied only if the response confirms it. Otherwise its outcome is unknown.
 """
 
 from collections.abc import Mapping
@@ -27,7 +27,7 @@ from meteora.rpc.client.call import NO_ANSWER, STILL_ARRIVING
 from meteora.rpc.wire.status import CallFailed, StatusCode, status_code
 
 OUTCOME_METADATA_KEY: Final = "meteora-outcome"
-"""Trailing metadata in which a node reports the outcome of a request that it could not finish in time."""
+"""The trailing metadata key in which a node reports the outcome of a failed request."""
 
 OUTCOME_NOT_APPLIED: Final = "not-applied"
 OUTCOME_UNKNOWN: Final = "unknown"
@@ -38,40 +38,40 @@ class AttemptOutcome(Enum):
     """The possible outcomes of a failed attempt."""
 
     UNSERVED = "unserved"
-    """No node got the request: no connection, or not a Meteora node. Nothing was done."""
+    """The endpoint is unreachable or is the wrong server. The request had no effect."""
     NOT_APPLIED = "not applied"
-    """A node got the request, and says that nothing was done."""
+    """A node was reached, but the request is known to have had no effect."""
     OVERLOADED = "overloaded"
-    """A queue is full. Nothing was done, and an immediate retry would make it worse."""
+    """A queue is full. The request had no effect, and an immediate retry would worsen the overload."""
     UNKNOWN = "unknown"
-    """The request was sent. It may have been applied, or may still be."""
+    """The request was sent. It may have been applied, or may be applied later."""
     REFUSED = "refused"
-    """Nothing was done, and another attempt would fail, too."""
+    """The request had no effect, and a retry would also fail."""
 
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """A failed attempt: the reason, for users, and its outcome."""
+    """A failed attempt, with its outcome and a human-readable reason."""
 
     outcome: AttemptOutcome
     reason: str
     error: type[RequestError] = NotApplied
     """The error for a REFUSED request; other outcomes don't use it."""
     is_lasting: bool = False
-    """Whether another attempt at the same endpoint would fail, too, because of its certificates or the use of TLS."""
+    """Whether a retry at the same endpoint would also fail, because of a certificate or TLS mismatch."""
     is_foreign: bool = False
-    """Whether the node belongs to another cluster than the client's."""
+    """Whether the node is outside the client's cluster."""
     is_unimplemented: bool = False
-    """Whether the server lacks the method. It may be an etcd."""
+    """Whether the server does not implement the method. The server may be etcd."""
 
     @property
     def is_timeout(self) -> bool:
-        """Whether the attempt ran out of time."""
+        """Whether the attempt timed out."""
         return "no answer" in self.reason
 
     @property
     def is_silence(self) -> bool:
-        """Whether the node might have answered, given more time."""
+        """Whether the node might have responded with a longer timeout."""
         return self.outcome is AttemptOutcome.UNKNOWN or self.is_timeout
 
 
@@ -89,15 +89,15 @@ _DENIALS: Final[Mapping[StatusCode, type[RequestError]]] = {
     StatusCode.UNAUTHENTICATED: Unauthenticated,
     StatusCode.PERMISSION_DENIED: PermissionDenied,
 }
-"""Errors about the user. Without an outcome, they may come from a proxy in between."""
+"""Authentication and permission errors. Without outcome metadata, they may come from a proxy."""
 
 _ETCD: Final = "etcdserver: "
-"""The beginning of each error of etcd's API."""
+"""The prefix of etcd's error messages."""
 
 _COMPACTED: Final = f"{_ETCD}mvcc: required revision has been compacted"
 
 AT_LEARNER: Final = "rpc not supported for learner"
-"""The reason of a failure at an etcd that does not vote. It does not last: the learner may be promoted."""
+"""The failure reason from an etcd learner. The failure is temporary, because the learner may be promoted."""
 
 _OF_ETCD: Final[Mapping[str, type[RequestError]]] = {
     f"{_ETCD}user name is empty": Unauthenticated,
@@ -111,7 +111,7 @@ _OF_ETCD: Final[Mapping[str, type[RequestError]]] = {
     f"{_ETCD}mvcc: database space exceeded": NoRoom,
     f"{_ETCD}too large lease TTL": InvalidRequest,
 }
-"""Errors of etcd's API that mean more than their status code."""
+"""Exception types for etcd error messages that are more specific than their status codes."""
 
 _UNPROPOSED: Final[Mapping[str, AttemptOutcome]] = {
     f"{_ETCD}no leader": AttemptOutcome.NOT_APPLIED,
@@ -121,32 +121,32 @@ _UNPROPOSED: Final[Mapping[str, AttemptOutcome]] = {
     f"{_ETCD}too many requests": AttemptOutcome.OVERLOADED,
     f"{_ETCD}{AT_LEARNER}": AttemptOutcome.UNSERVED,
 }
-"""An etcd reports no outcome. It returns these errors only for a request that is in no log."""
+"""Outcomes of the errors that etcd returns only before a request enters the log. etcd sends no outcome metadata."""
 
 _TOO_LONG: Final = "message larger than max"
-"""Part of the messages of both RPC servers for a request that exceeds gRPC's limit."""
+"""A substring of the error that both RPC servers return when a request exceeds the gRPC message size limit."""
 
 _UNSERVED: Final = frozenset({StatusCode.UNIMPLEMENTED, StatusCode.PERMISSION_DENIED, StatusCode.UNAUTHENTICATED})
 """Codes that reject the connection's user or service: another address may serve the request."""
 
 
 def not_connected(error: BaseException | str) -> Failure:
-    """Return the failure of an attempt for which there was no connection."""
+    """Return the failure for an attempt that could not connect."""
     return Failure(AttemptOutcome.UNSERVED, why_not_connected(error), is_lasting=is_tls_mistake(error))
 
 
 def of_other_cluster(cluster_id: int) -> Failure:
-    """Return the failure of an attempt at a node whose status names another cluster."""
+    """Return the failure for a node that reports a different cluster id."""
     return Failure(AttemptOutcome.UNSERVED, f"belongs to another cluster, {cluster_id:016x}", is_foreign=True)
 
 
 def not_taken(ended: StreamEnded) -> Failure:
-    """Return the failure of an attempt whose connection took no call, because it had just ended or was full."""
+    """Return the failure for a call that could not start, because the connection was closed or at its stream limit."""
     return Failure(AttemptOutcome.NOT_APPLIED, str(ended))
 
 
 def failure_of(call: CallFailed) -> Failure:
-    """Return the failure that a call ended with."""
+    """Convert a failed RPC to a `Failure`."""
     code = StatusCode.UNAVAILABLE if call.is_cut else call.code
     if not call.is_sent:
         return Failure(AttemptOutcome.NOT_APPLIED, f"{_reason(code, call.details)} before the request was fully sent")
@@ -165,7 +165,7 @@ def failure_of_status(code: StatusCode, details: str, outcome: str | None) -> Fa
         return Failure(_UNPROPOSED[details], details.removeprefix(_ETCD))
     refusal = _refusal(code, details, outcome)
     if refusal is not None:
-        # An etcd reports no outcome, and has no such option.
+        # Skip the advice for etcd, which sends no outcome and has no `--history` option.
         advice = f". {HISTORY_ADVICE}" if details == _COMPACTED and outcome else ""
         return Failure(AttemptOutcome.REFUSED, (details.removeprefix(_ETCD) or reason) + advice, refusal)
     if code is StatusCode.RESOURCE_EXHAUSTED and _TOO_LONG in details:
@@ -178,7 +178,7 @@ def failure_of_status(code: StatusCode, details: str, outcome: str | None) -> Fa
 
 
 def _refusal(code: StatusCode, details: str, outcome: str | None) -> type[RequestError] | None:
-    """Return the error of a request that would always fail; None if another attempt may succeed."""
+    """Return the exception type for a permanent failure; None if a retry may succeed."""
     if details in _OF_ETCD:
         return _OF_ETCD[details]
     if code in _REFUSALS:
@@ -191,7 +191,7 @@ def _refusal(code: StatusCode, details: str, outcome: str | None) -> type[Reques
 
 
 def _reason(code: StatusCode, details: str) -> str:
-    """Return the reason, for users."""
+    """Return a human-readable reason for a status."""
     if code is StatusCode.DEADLINE_EXCEEDED and ("Deadline Exceeded" in details or details == NO_ANSWER):
         return NO_ANSWER
     if details == STILL_ARRIVING:
@@ -205,7 +205,7 @@ def _reason(code: StatusCode, details: str) -> str:
 
 
 def failure_of_result(result: kv_pb2.Result | kv_pb2.GetReply | kv_pb2.PutReply | kv_pb2.DeleteReply) -> Failure | None:
-    """Return why a request of a batch was not served; None if the client must send it alone."""
+    """Return the failure of an unserved batch operation; None if the client must resend it unbatched."""
     if isinstance(result, kv_pb2.Result) and not result.state:
         if result.ask_alone:
             return None
@@ -216,7 +216,7 @@ def failure_of_result(result: kv_pb2.Result | kv_pb2.GetReply | kv_pb2.PutReply 
 
 
 def failure_of_node(status: raft_pb2.NodeStatusReply) -> Failure | None:
-    """Return why a node with this status serves no request; None if it may."""
+    """Return a failure if the node is a new member that does not serve clients yet, and None otherwise."""
     if not status.is_closed:
         return None
     reason = f"is a new member, and has not caught up: it has applied {status.applied_index} entries"

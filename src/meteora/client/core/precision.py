@@ -1,7 +1,8 @@
-"""Decides whether a time identifies one revision, and whether the uncertainty matters to an undo.
+"""Precision of time-to-revision lookups, and its effect on undo plans.
 
-The cluster marks its latest revision once a second, and thins old marks (see `meteora.state.timeline`). A time selects
-the last mark before it. The revisions between that mark and the next one may have been written before that time, too.
+Once a second, the cluster records a mark: a timestamp for its latest revision. It thins out old marks (see
+`meteora.state.timeline`). A lookup selects the last mark before the requested time. Revisions between that mark and the
+next may also have been written before the requested time.
 """
 
 from datetime import UTC, datetime
@@ -11,16 +12,16 @@ from meteora.client.core.moments import time_text
 from meteora.pb.etcd import kv_pb2
 
 TOLERANCE_MS: Final = 2_000
-"""A time is certain if it can miss only the writes of so many milliseconds before it."""
+"""Tolerance in milliseconds. A lookup counts as certain if it can miss only writes this close to the requested time."""
 
 MARK_MS: Final = 1_000
-"""Longest delay between a write and its mark, while the cluster has a leader."""
+"""Maximum milliseconds between a write and its mark, while the cluster has a leader."""
 
 SAME_MARK_MS: Final = MARK_MS // 2
-"""Greatest difference between two readings of one mark's time. The cluster corrects times as its clocks drift."""
+"""Maximum milliseconds between two readings of a mark's timestamp, which the cluster corrects for clock drift."""
 
 THINNED_SHARE: Final = 0.002
-"""Thinning keeps one mark per bucket of time. A bucket's width is a power of two, up to this fraction of its age."""
+"""Maximum width of a time bucket relative to its age. Widths are powers of two; thinning keeps one mark in each."""
 
 
 class Match(NamedTuple):
@@ -39,7 +40,7 @@ class Match(NamedTuple):
         return self.revision == self.last_revision
 
     def warning(self) -> str:
-        """Return the warning of a read at an uncertain time."""
+        """Return the warning for a read at an uncertain time."""
         time = f" of {time_text(datetime.fromtimestamp(self.unix_ms / 1000, UTC))}" if self.unix_ms else ""
         return (
             f"the recorded times are imprecise here: using revision {self.revision}{time}, but the requested time may "
@@ -47,7 +48,7 @@ class Match(NamedTuple):
         )
 
     def refusal(self, history_command: str = "meteora history") -> str:
-        """Return the error of an undo whose plan depends on the candidate."""
+        """Return the error message for an undo whose plan differs between the candidates."""
         return (
             "nothing was changed, because the recorded times are imprecise here, and the plan depends on them. "
             f"Instead of the time, give revision {self.revision} to revert the writes around it, revision "
@@ -78,7 +79,7 @@ def _thinning_delay_ms(age_ms: float) -> int:
 
 
 def alters_plan(value: bytes | None, planned: kv_pb2.KeyValue | None) -> bool:
-    """Return whether an undo to `value`, without a lease, has another result than `planned`. None is an absent key."""
+    """Return whether restoring the unleased `value` gives a different result than `planned`. None is an absent key."""
     if planned is None:
         return value is not None
     return not planned.lease and planned.value != value

@@ -1,4 +1,4 @@
-"""The prefix of some keys: its range, the names below it, and the warning about a missing separator."""
+"""Key prefixes: their ranges, relative names, and the warning about a missing separator."""
 
 from meteora.client.core.arguments import as_bytes, key_text
 from meteora.client.core.program_warnings import warn
@@ -6,22 +6,22 @@ from meteora.client.users import end_of_prefix
 
 
 class Prefix(bytes):
-    """A prefix exactly as the program has given it. The client adds no separator."""
+    """A prefix exactly as the application passed it. The client adds no separator."""
 
     __slots__ = ()
 
     @property
     def first_key(self) -> bytes:
-        """The start of its range. etcd's API has no empty key."""
+        """The start of the prefix's range. etcd's API does not allow an empty key."""
         return bytes(self) or b"\x00"
 
     @property
     def end(self) -> bytes:
-        """The exclusive end of its range."""
+        """The exclusive end of the prefix's range."""
         return end_of_prefix(self)
 
     def key(self, name: str) -> bytes:
-        """Return the key of a name."""
+        """Return the full key for a name under this prefix."""
         return self + as_bytes(name)
 
     def name(self, key: bytes | str) -> str:
@@ -42,6 +42,6 @@ def queue_prefix(given: bytes | str) -> Prefix:
 def _converted(given: bytes | str, example: str, *, may_be_empty: bool) -> Prefix:
     prefix = Prefix(as_bytes(given))
     if key_text(prefix)[-1:].isalnum() or not (prefix or may_be_empty):
-        # The text omits the prefix: Python prints and remembers each distinct text, and each customer may have one.
+        # Omit the prefix: Python prints and caches each distinct warning, and there may be one prefix per customer.
         warn(f"this prefix ends without a separator, such as a slash: for example, {example}")
     return prefix

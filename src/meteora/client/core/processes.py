@@ -1,8 +1,8 @@
-"""State that each process has of its own, although fork gives a child a copy of all memory.
+"""Fork-safe per-process state.
 
-Rule: a child never touches a connection, a lock or a counter of its parent. Locks may be held by threads that the child
-does not have, and what the child writes to a connection would reach the parent's node in the middle of a frame.
-Nor does a child close an inherited descriptor: a daemon closes them all, and its own files then get their numbers.
+Rule: a child never uses its parent's connections, locks or counters. A lock may be held by a thread that does not exist
+in the child, and a write to an inherited connection could land in the middle of the parent's frame. A child also never
+closes an inherited file descriptor: a daemon closes them all, and its own files then reuse their numbers.
 """
 
 import os
@@ -14,14 +14,14 @@ from typing import Final, Generic, TypeVar
 T = TypeVar("T")
 
 FORKED: Final = "it belongs to the process that forked this one"
-"""Why a child process has no lease and no lock of its parent."""
+"""The reason reported when a child process uses its parent's lease or lock."""
 
 _forks = 0
-"""Forks that lie between the first process and this one."""
+"""Number of forks between the original process and this process."""
 
 
 def _count_fork() -> None:
-    global _forks  # noqa: PLW0603  a process has one number
+    global _forks  # noqa: PLW0603  one counter per process
     _forks += 1
 
 
@@ -30,26 +30,26 @@ if hasattr(os, "register_at_fork"):
 
 
 def this_process() -> tuple[int, int]:
-    """Return a key that no ancestor of this process has.
+    """Return a key that distinguishes this process from its ancestors.
 
-    The count of forks alone misses forks in C (uWSGI's); the process id alone could be that of an ancestor that ended.
+    The fork count alone misses forks made in C, as by uWSGI. The process id alone could be reused from a dead ancestor.
     """
     return _forks, os.getpid()
 
 
 class Home:
-    """The process that an object belongs to. A child process has a copy of the object, which does not work."""
+    """The process that owns an object. A forked child inherits a copy of the object, but can't use it."""
 
     def __init__(self) -> None:
         self._process = this_process()
 
     @property
     def is_here(self) -> bool:
-        """Whether this is the process."""
+        """Whether the current process is the owner."""
         return self._process == this_process()
 
     def ensure_here(self, name: str) -> None:
-        """Raise `RuntimeError` in another process. `name` says what the object is."""
+        """Raise `RuntimeError` unless the current process is the owner. `name` describes the object in the message."""
         if not self.is_here:
             raise RuntimeError(
                 f"this {name} belongs to the process that forked this one: open a new {name} in the child process"
@@ -57,21 +57,21 @@ class Home:
 
 
 class PerProcess(Generic[T]):
-    """A value that each process makes for itself when it first asks. Safe for threads."""
+    """A value that each process creates on first use. Thread-safe."""
 
     def __init__(self, make: Callable[[], T]) -> None:
         self._make = make
         self._values: dict[tuple[int, int], T] = {}
 
     def get(self) -> T:
-        """Return the value of this process."""
+        """Return the current process's value."""
         process = this_process()
         value = self._values.get(process)
-        # No lock, which could have been held during the fork: of several threads, the first sets the value for all.
+        # Avoid a lock, which could be held during a fork. If threads race, the first value wins.
         return self._values.setdefault(process, self._make()) if value is None else value
 
 
 def finalize_socket(owner: object, sock: socket.socket, close: Callable[[], object] = lambda: None) -> None:
-    """Call `close` when `owner` is collected or the program ends. In a child process, only forget the descriptor."""
+    """Call `close` when `owner` is garbage-collected or at exit. In a child process, only detach the socket."""
     home = Home()
     weakref.finalize(owner, lambda: close() if home.is_here else sock.detach())

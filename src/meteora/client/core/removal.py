@@ -1,24 +1,24 @@
-"""The removal of a member, in a form that is safe to retry.
+"""Member removal that is safe to retry.
 
-Rule: if the outcome of an attempt is unknown, a retry removes only the member that existed before. Another node may
-have got its id in between.
+Rule: after an attempt with an unknown outcome, a retry removes only the original instance. Another node may have joined
+with the same id between the attempts.
 """
 
 from meteora.pb import common_pb2, raft_pb2
 
 
 class Removal:
-    """One removal, with all its attempts."""
+    """The state of one member removal across its attempts."""
 
     def __init__(self, node_id: int, before: raft_pb2.NodeStatusReply, *, force: bool) -> None:
-        """`before`: the members before the first attempt."""
+        """Prepare a removal. `before` lists the members before the first attempt."""
         self._node_id = node_id
         self._force = force
         self._member = next((member for member in before.members if member.id == node_id), None)
         self._is_retried = False
 
     def request(self, is_retry: bool) -> raft_pb2.ConfChange:
-        """Return the request of the next attempt. `is_retry`: an earlier one may have removed the member."""
+        """Build the next attempt's request. `is_retry` is True if an earlier attempt may have removed the member."""
         self._is_retried = is_retry
         return raft_pb2.ConfChange(
             change_type=raft_pb2.RemoveNode,
@@ -28,6 +28,6 @@ class Removal:
         )
 
     def has_removed(self, reply: raft_pb2.ChangeReply) -> bool:
-        """Return whether this removal has removed the member, by the reply to its last attempt."""
+        """Return whether any attempt removed the member, given the reply to the last attempt."""
         # If a retry finds no member, an earlier attempt has removed it.
         return reply.state == common_pb2.OK or (self._is_retried and self._member is not None)

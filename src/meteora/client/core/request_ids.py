@@ -1,14 +1,14 @@
-"""The ids of one client's writes, which make retries safe: the cluster applies each id once.
+"""Request ids, which make write retries safe: the cluster applies each id at most once.
 
-A sequence is outstanding until its write has a final answer. Every write carries the lowest outstanding one, which
-tells the cluster the ids that it may forget. Thread-safe.
+A sequence number is outstanding until its write completes. Every write carries the lowest outstanding number, so that
+the cluster can discard older ids. Thread-safe.
 
-Invariant: no two processes draw ids from one series, because the cluster would take the second write with an id for a
-retry of the first, and drop it. A series is random, and ends when
+Invariant: no two processes allocate ids from the same series, because the cluster would drop the second write with an
+id as a duplicate. Each series has a random client id. The client starts a new series when:
 
-- the process forks: the child begins its own;
-- a connection is made: a process that was saved and resumed twice has lost its connections at least once;
-- the clock was set, which happens to a process that is resumed.
+- the process forks (in the child);
+- a connection is lost, which happens at least once if a process is checkpointed and restored twice;
+- the wall clock jumps, which happens when a process is restored.
 """
 
 import secrets
@@ -23,10 +23,10 @@ from meteora.http2 import Header
 from meteora.pb import kv_pb2
 
 NameWrite = Callable[[bool], kv_pb2.RequestId]
-"""Returns the id of a write for one attempt. The argument is whether an earlier attempt may have been applied."""
+"""A function that returns a write's request id, given whether an earlier attempt may have been applied."""
 
 CLOCK_JUMP_SECONDS: Final = 0.5
-"""Seconds between the changes of the wall clock and the monotonic clock that usual corrections don't cause."""
+"""Wall clock shift in seconds, against the monotonic clock, that counts as a jump instead of a normal correction."""
 
 
 def random_client_id() -> int:
@@ -36,7 +36,7 @@ def random_client_id() -> int:
 
 
 class Series:
-    """Ids with one client id, and sequences from 1."""
+    """A series of request ids: one client id, with sequence numbers starting at 1."""
 
     def __init__(self, client_id: int) -> None:
         self.client_id = client_id
@@ -44,79 +44,79 @@ class Series:
         # Reentrant, because a signal handler may write, too.
         self._lock = threading.RLock()
         self._outstanding: dict[int, int] = {}
-        """The sequences, ascending; the values mean nothing."""
-        # A single step, because signal handlers may write, too: no two writes draw the same sequence, and none sees a
-        # drawn sequence that is not outstanding.
+        """Outstanding sequence numbers in ascending order. The values are unused."""
+        # Allocate and register a number in one atomic step, because signal handlers may also write. No two writes get
+        # the same number, and no write sees a number that is allocated but not yet outstanding.
         self._draw = map(self._outstanding.setdefault, count(1), count(1))
 
     def named(self, sequence: int, retry: bool) -> kv_pb2.RequestId:
-        """Return the id with this sequence, which is outstanding, for one attempt."""
+        """Build one attempt's request id for an outstanding sequence number."""
         with self._lock:
             first = next(iter(self._outstanding), sequence)
         return kv_pb2.RequestId(client_id=self.client_id, sequence=sequence, first_outstanding=first, retry=retry)
 
     def begin(self) -> int:
-        """Draw a sequence, which is outstanding from now on."""
+        """Allocate a sequence number and mark it as outstanding."""
         with self._lock:
             return next(self._draw)
 
     def begin_all(self, count: int) -> list[int]:
-        """Draw so many sequences, which are outstanding from now on."""
+        """Allocate `count` sequence numbers and mark them as outstanding."""
         with self._lock:
             return list(islice(self._draw, count))
 
     @property
     def first_outstanding(self) -> int:
-        """The lowest of the sequences that are outstanding."""
+        """The lowest outstanding sequence number."""
         with self._lock:
             return next(iter(self._outstanding))
 
     def finish(self, *sequences: int) -> None:
-        """Forget sequences whose writes have their final answers."""
+        """Release the sequence numbers of completed writes."""
         with self._lock:
             for sequence in sequences:
                 self._outstanding.pop(sequence, None)
 
 
 class RequestIds:
-    """Draws the ids of one client's writes."""
+    """The request id allocator of one client."""
 
     def __init__(self, new_client_id: Callable[[], int] = random_client_id) -> None:
         self._new_client_id = new_client_id
         self._holders = PerProcess(lambda: [Series(new_client_id())])
 
     def new_lease_id(self) -> int:
-        """Return a random id for a lease that the client names itself."""
+        """Return a random client-chosen lease id."""
         return self._new_client_id() % (2**63 - 1) + 1
 
     def issue(self, name: "RequestName | None" = None) -> "RequestName":
-        """Give one write an id, outstanding from its first attempt until the context is left.
+        """Return a context manager for one write's id, which is outstanding from the first attempt until exit.
 
-        `name` is that of a write which was sent before.
+        Pass `name` to reuse the id from an earlier attempt.
         """
         return name or RequestName(self)
 
     def current(self) -> Series:
-        """Return the series that new writes draw from."""
+        """Return the series for new writes. Start a new series if the clock has jumped."""
         holder = self._holders.get()
         if abs(clock_difference_seconds() - holder[0].clock_difference_seconds) > CLOCK_JUMP_SECONDS:
             holder[0] = Series(self._new_client_id())
         return holder[0]
 
     def renew(self) -> None:
-        """Begin another series. Writes that may have been applied keep their ids."""
+        """Start a new series. Writes that may have been applied keep their ids."""
         self._holders.get()[0] = Series(self._new_client_id())
 
 
 class RequestName:
-    """A context in which a write has an id: it gives a function that names the write for one attempt."""
+    """A context manager that owns a write's request id. It provides a function that builds the id for each attempt."""
 
     __slots__ = ("_ids", "_sequence", "_series")
 
     def __init__(self, ids: RequestIds, series: Series | None = None, sequence: int = 0) -> None:
         self._ids = ids
         self._series = series
-        """None before the first attempt."""
+        """The id's series; None before the first attempt."""
         self._sequence = sequence
 
     def __enter__(self) -> NameWrite:
@@ -126,7 +126,7 @@ class RequestName:
         self.finish()
 
     def finish(self) -> None:
-        """Note that the write has its final answer."""
+        """Release the id, because the write has completed."""
         if self._series is not None:
             self._series.finish(self._sequence)
 
@@ -149,6 +149,6 @@ def clock_difference_seconds() -> float:
 
 
 def request_id_header(request_id: kv_pb2.RequestId) -> Header:
-    """Return the metadata that names a write by etcd's API."""
+    """Return the metadata header that carries a request id in etcd's API."""
     numbers = (request_id.client_id, request_id.sequence, request_id.first_outstanding, int(request_id.retry))
     return b"meteora-request-id", b"%d-%d-%d-%d" % numbers

@@ -1,4 +1,4 @@
-"""The mark on writes that a full store still accepts, because they serve to free space. No I/O."""
+"""The marker for writes that a full store still accepts, because they help to free space. No I/O."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -8,12 +8,12 @@ from typing import Final
 from meteora.http2 import Header
 
 reserve_metadata: Final[ContextVar[tuple[Header, ...]]] = ContextVar("meteora_reserve", default=())
-"""The metadata that the writes of this task or thread have for it."""
+"""The marker metadata for writes from the current task or thread; empty outside `using_reserve`."""
 
 
 @contextmanager
 def using_reserve() -> Iterator[None]:
-    """Mark the transactions and grants of a block."""
+    """Allow the transactions and lease grants in a block to use the store's reserved space."""
     token = reserve_metadata.set(((b"meteora-reserve", b"true"),))
     try:
         yield

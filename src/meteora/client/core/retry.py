@@ -1,25 +1,27 @@
-"""The retry policy: whether, where and when a request gets another attempt, and its final error.
+"""The retry policy: whether, where and when to retry a request, and which error to raise in the end.
 
-Time and chance are arguments; this module does no I/O. Rules:
+Time and randomness are passed in; this module does no I/O. Rules:
 
-- All attempts share one deadline. Each gets an equal share of the remaining time among the endpoints not asked in this
-  round. So after a node that hangs, there is time to ask another.
-- A slow transfer extends its attempt, up to that deadline: another node would have to start it again. A lease renewal
-  does not wait behind transfers.
-- Once a balancer has failed, members that don't answer leave shares for the next round: a firewall may hide them all.
-- An endpoint that has failed before leaves a share for those that have answered: they may be about to elect a leader.
-- Each endpoint is asked once per round. Between rounds, and after an overloaded node, there is a pause that doubles,
-  with jitter, so that clients that failed together don't return together.
-- A write goes only to an endpoint that has answered before; the client first asks others for their status. So an
-  unreachable node never causes an unknown outcome, and the first write already goes to the leader.
-- The same holds for requests that need revisions: the status says whether the cluster has them.
-- Reads ask for the status before the first request, and at an endpoint that has failed: it names the cluster.
-- If a node of another cluster rejects a request, the client asks it for its status at once: it may be the restored one,
-  and the other endpoints may use up the time.
-- If the outcome of a write is unknown after one attempt, it stays unknown until an attempt gets an answer.
-- A write that may have been applied is sent again only if all its attempts go to Meteora, which knows its request id,
-  or if a repetition is harmless. If a transaction without an id then fails, its first attempt may be the cause.
-- Certificates that don't fit are a lasting failure. If every endpoint has one, the request ends at once.
+- All attempts share one deadline. The remaining time is split equally among the endpoints not yet tried in this round,
+  so a hung node leaves time to try another.
+- A slow transfer extends its attempt up to that deadline, because another node would have to restart the transfer.
+  Lease renewals are not extended.
+- After a load balancer has failed, attempts at unresponsive members reserve time for the next round, because a firewall
+  may block all members.
+- An attempt at a previously failed endpoint reserves time for the nodes that responded: they may soon elect a leader.
+- Each endpoint is tried once per round. Between rounds, and after an overload error, the client backs off
+  exponentially, with jitter so that clients that failed together don't retry together.
+- A write goes only to an endpoint that has responded before; the client first probes any other endpoint with a status
+  request. So a node that was never reached can't cause an unknown outcome, and the first write goes to the leader.
+- The same applies to requests that require revisions, because the status shows whether the cluster supports them.
+- Reads probe before the client's first request and at a previously failed endpoint, to verify the cluster id.
+- If a node of another cluster rejects a request, the client probes it immediately. It may belong to the restored
+  cluster, and the other endpoints could use up the timeout.
+- Once a write's outcome is unknown, it stays unknown until an attempt succeeds.
+- A write that may have been applied is retried only if all its attempts go to Meteora, which deduplicates by request
+  id, or if it is idempotent. If the conditions of a transaction without an id then fail, its first attempt may be the
+  cause.
+- A certificate mismatch is a permanent failure. If all endpoints fail permanently, the request fails immediately.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -50,63 +52,66 @@ from meteora.pb.etcd import rpc_pb2
 from meteora.rpc.client.call import STILL_ARRIVING
 
 MIN_ATTEMPT_SECONDS: Final = 0.1
-"""Seconds that each attempt gets at least, and that must be left for another one. A busy node must have a chance to
-answer, because the outcome of an unanswered write is unknown."""
+"""Minimum attempt timeout in seconds, and the minimum time that must remain for a retry. A busy node needs a chance to
+respond, because a write that times out has an unknown outcome.
+"""
 
 FIRST_PAUSE_SECONDS: Final = 0.05
 MAX_PAUSE_SECONDS: Final = 0.5
-"""Half of the shortest election, so that clients find a new leader soon."""
+"""Maximum backoff in seconds: half the shortest election timeout, so that clients find a new leader quickly."""
 
 TRANSIENT: Final = (NotApplied, Overloaded, OutcomeUnknown)
 """Final errors after which a new request may succeed."""
 
 RETRY_SECONDS: Final = 0.1
-"""Seconds before such a new request, for work that outlasts an outage."""
+"""Seconds to wait after a `TRANSIENT` error, for work that retries throughout an outage."""
 
 TURN_SECONDS: Final = 2.0
-"""Seconds that an update of a key waits for others by the same client. If no node answers, all learn it together."""
+"""Maximum seconds to wait for the same client's concurrent update of a key, or its grant of a shared lease. The limit
+lets callers fail together in an outage, instead of one after another.
+"""
 
 MAJORITY_RUNS: Final = "a majority of the nodes runs"
-"""The error asks the user to check this if nodes answer, but serve nothing."""
+"""The phrase that an error tells the user to check when nodes respond but can't serve the request."""
 
 
 class Attempt(NamedTuple):
-    """The next step: pause, then send to the endpoint and wait for the answer."""
+    """A planned attempt: back off, then send to the endpoint and wait for the response."""
 
     endpoint: str
     pause_seconds: float
     timeout_seconds: float
     is_probe: bool
-    """Whether to ask the node for its status instead of sending the request."""
+    """Whether to send a status request instead of the actual request."""
     is_retry: bool
-    """Whether an earlier attempt may have been applied, or may still be: `retry` in the request id of a write."""
+    """Whether an earlier attempt has an unknown outcome. Sent as `retry` in a write's request id."""
     etcd_id: int = METEORA
-    """The server that the request is for."""
+    """The expected server: `METEORA`, `ANY_ETCD`, or an etcd cluster id."""
     spare_seconds: float = 0.0
     """Seconds by which a slow transfer may extend the timeout."""
 
     def after_extension(self, used_seconds: float) -> "Attempt":
-        """Return the attempt with a new timeout, out of the spare time that an extension has left."""
+        """Return a copy with a new timeout, taken from the spare time that remains after `used_seconds`."""
         left_seconds = max(self.spare_seconds - used_seconds, MIN_ATTEMPT_SECONDS)
         timeout_seconds = min(self.timeout_seconds, left_seconds)
         return self._replace(timeout_seconds=timeout_seconds, spare_seconds=left_seconds - timeout_seconds)
 
 
 class FirstAttempt(NamedTuple):
-    """An attempt that was made before by the fast path (`batching`)."""
+    """A first attempt that the fast path in `batching` did not complete."""
 
     began_at: float
     endpoint: str = ""
     failure: Failure | None = None
-    """None: the request was not sent."""
+    """The failure; None if the attempt had no effect and does not count as failed."""
     name: RequestName | None = None
-    """The id of a write."""
+    """The request id, for a write."""
 
 
 def first_attempt(
     routes: Routes, is_read: bool, timeout_seconds: float, now_seconds: float
 ) -> tuple[str | None, float]:
-    """Return the endpoint and the timeout that `Attempts` would begin with; no endpoint unless that one answers."""
+    """Return the endpoint and timeout for a fast-path attempt. The endpoint is None if unresponsive or etcd."""
     if routes.etcd_id:
         return None, timeout_seconds
     endpoint = routes.answering_reader(now_seconds) if is_read and routes.preferred else routes.answering_leader
@@ -119,18 +124,18 @@ def _share_seconds(left_seconds: float, endpoints: int) -> float:
 
 
 def is_too_late(left_seconds: float, timeout_seconds: float) -> bool:
-    """Return whether an attempt has waited so much of its timeout that sending it is useless."""
+    """Return whether too little of an attempt's timeout remains to be worth sending it."""
     return left_seconds < min(MIN_ATTEMPT_SECONDS, timeout_seconds / 2)
 
 
 def pause_seconds(earlier_pauses: int, chance: float) -> float:
-    """Return the next pause after `earlier_pauses`. `chance`, from 0 to 1, spreads it over the upper half."""
+    """Return the next backoff in seconds. `chance`, from 0 to 1, scales it to between 50 and 100 % as jitter."""
     longest_seconds = min(MAX_PAUSE_SECONDS, FIRST_PAUSE_SECONDS * 2.0 ** min(earlier_pauses, 10))
     return longest_seconds * (0.5 + 0.5 * chance)
 
 
 class Attempts:
-    """The attempts of one request, until it is answered or fails."""
+    """The retry state of one request."""
 
     def __init__(
         self,
@@ -142,11 +147,11 @@ class Attempts:
         *,
         request: Callable[[bool], RequestT] | None = None,
     ) -> None:
-        """`request` makes the message, as for `Calls.call`. Without it, no repetition of a write is harmless."""
+        """Start a request. `request` builds the message, as in `Calls.call`; without it, no write is idempotent."""
         self._method: Method[Any, Any] = method
         self._request = request
         self._is_guarded = method.is_write or method.needs_revisions
-        """Whether to send the request only to an endpoint that has answered before."""
+        """Whether to send the request only to an endpoint that has responded before."""
         self._needs_majority = method.needs_majority
         self._routes = routes
         self._timeout_seconds = timeout_seconds
@@ -154,7 +159,7 @@ class Attempts:
         self._chance = chance
         self._asked_this_round: set[str] = set()
         self._next_endpoint = ""
-        """The endpoint of the next attempt, if the last attempt has decided it."""
+        """The endpoint for the next attempt, if the previous attempt determined it."""
         self._has_met_other_cluster = False
         self._is_begun = False
         self._pauses = 0
@@ -162,25 +167,25 @@ class Attempts:
         self._must_probe = False
         self._is_in_doubt = False
         self._lacks_id = False
-        """Whether an etcd has got a repeated write, or an attempt without an answer."""
+        """Whether a write with an unknown outcome involves etcd, which ignores request ids."""
         self._is_overloaded = False
         self._is_reached = False
-        """Whether a node has got the request, or answered for its status."""
+        """Whether any node received the request or responded to a probe."""
         self._reasons: dict[str, str] = {}
         self._causes: dict[str, str] = {}
-        """The last reason of each endpoint that was not a timeout."""
+        """Each endpoint's last failure reason, excluding timeouts."""
         self._unusable: set[str] = set()
-        """Endpoints whose last failure was a lasting one."""
+        """Endpoints whose last failure was permanent."""
         self._unable: set[str] = set()
-        """Endpoints that have answered that they can't serve the request now."""
+        """Endpoints that were reached but could not serve the request."""
 
     def _has_balancer_failed(self) -> bool:
-        """Return whether this round has asked all of the user's endpoints, and one of them is no member's address."""
+        """Return whether this round has tried all configured endpoints, and one of them is not a member's address."""
         seeds, members = self._routes.seeds, self._routes.members.values()
         return self._asked_this_round.issuperset(seeds) and any(each not in members for each in seeds)
 
     def go_on(self, first: FirstAttempt, now_seconds: float) -> None:
-        """Count an attempt that was made before. Raise the final error if another attempt is useless."""
+        """Record a fast-path attempt. Raise the final error if a retry can't succeed."""
         if first.failure is not None:
             self._is_begun = True
             self._asked_this_round.add(first.endpoint)
@@ -208,7 +213,7 @@ class Attempts:
         if self._method.needs_revisions and self._routes.level < LEVEL_OF_REVISIONS:
             is_probe = True
         etcd_id = self._routes.etcd_id
-        # Before it raises `NotSupported`, the client makes sure that the etcd is still there.
+        # Verify that the server is still etcd before raising `NotSupported`.
         if is_probe or self._must_probe or (etcd_id and needs_meteora(self._method)):
             self._must_probe = False
             return Attempt(endpoint, pause, timeout_seconds, True, self._is_in_doubt)
@@ -217,7 +222,7 @@ class Attempts:
             if self._is_in_doubt:
                 self._go_on_without_id()
             elif not self._is_harmless():
-                timeout_seconds = left_seconds  # No attempt can follow one without an answer.
+                timeout_seconds = left_seconds  # This write can't be retried after a timeout.
         spare_seconds = 0.0 if self._method is LEASE_KEEP_ALIVE else left_seconds - timeout_seconds
         return Attempt(endpoint, pause, timeout_seconds, False, self._is_in_doubt, etcd_id, spare_seconds)
 
@@ -248,13 +253,13 @@ class Attempts:
         return pause_seconds(self._pauses - 1, self._chance())
 
     def survey_seconds(self, attempt_end_seconds: float, now_seconds: float) -> float:
-        """Return the timeout of a survey: the full one if an attempt can follow it, else the rest of this attempt."""
+        """Return the timeout for probing other endpoints. Near the deadline, use only the rest of this attempt."""
         if self._deadline_seconds - now_seconds >= STATUS_SECONDS + 2 * MIN_ATTEMPT_SECONDS:
             return STATUS_SECONDS
         return min(max(attempt_end_seconds - now_seconds, MIN_ATTEMPT_SECONDS), STATUS_SECONDS)
 
     def probed(self, attempt: Attempt, result: raft_pb2.NodeStatusReply | Failure, now_seconds: float) -> None:
-        """Process the result of a status request. Raise the final `RequestError` if another attempt is useless."""
+        """Process the result of a status request. Raise the final `RequestError` if a retry can't succeed."""
         if not isinstance(result, Failure) and result.cluster_id != self._routes.cluster_id:
             result = of_other_cluster(result.cluster_id)
         if not isinstance(result, Failure):
@@ -263,7 +268,7 @@ class Attempts:
             self._is_reached = True
             self._causes.pop(attempt.endpoint, None)
             self._routes.learn(attempt.endpoint, kv_addresses(result), result.leader_id)
-            # A read may be meant for this node.
+            # Keep a read on this node: the user may have chosen it deliberately.
             self._next_endpoint = "" if self._is_guarded else attempt.endpoint
             self._routes.note_server(etcd_id_of(result), result.level)
             self._routes.min_lease_seconds = result.min_lease_seconds
@@ -279,7 +284,7 @@ class Attempts:
         self.failed(attempt, replace(result, outcome=outcome), now_seconds)
 
     def _note_missing_revisions(self, attempt: Attempt, status: raft_pb2.NodeStatusReply, now_seconds: float) -> None:
-        """Raise `NotSupported` unless the cluster is about to have revisions."""
+        """Raise `NotSupported` if the node's release lacks revisions. Otherwise record a retryable failure."""
         if status.supported_level < LEVEL_OF_REVISIONS:
             raise NotSupported(
                 f"the {self._method.name} needs revisions, which this cluster does not have: all members must run"
@@ -290,13 +295,13 @@ class Attempts:
         self.failed(attempt, Failure(AttemptOutcome.NOT_APPLIED, reason), now_seconds)
 
     def is_answered(self, attempt: Attempt, reply: Answer | kv_pb2.Result, now_seconds: float) -> bool:
-        """Learn from a reply. Return False if it refers the client elsewhere, as WRONG_LEADER does."""
+        """Update the routes from a reply. Return False if the reply reports a failure, such as WRONG_LEADER."""
         if isinstance(reply, kv_pb2.Result):
-            return True  # The batcher has learned from the reply, and returns only results that were served.
+            return True  # The batcher has already updated the routes, and returns only successful results.
         if self._lacks_id and isinstance(reply, rpc_pb2.TxnResponse) and not reply.succeeded:
             raise self._given_up("before its conditions failed")
         if (attempt.etcd_id or self._method.needs_revisions) and not self._routes.is_doubtful(attempt.endpoint):
-            # This reply names no leader. So a member that is cut off would stay first, and delay every request.
+            # This reply does not identify the leader, so a partitioned member would stay first and delay every request.
             for endpoint in self._unable - {attempt.endpoint}:
                 self._routes.distrust(endpoint, now_seconds)
         if attempt.etcd_id or isinstance(reply, PlainReply):
@@ -315,7 +320,7 @@ class Attempts:
         return failure is None
 
     def failed(self, attempt: Attempt, failure: Failure, now_seconds: float) -> None:
-        """Process a failed attempt. Raise the final `RequestError` if another attempt is useless."""
+        """Process a failed attempt. Raise the final `RequestError` if a retry can't succeed."""
         self._note_reason(attempt.endpoint, failure)
         if failure is UNVERIFIED:
             self._probe_next(attempt.endpoint)
@@ -324,12 +329,12 @@ class Attempts:
         (self._unusable.add if failure.is_lasting else self._unusable.discard)(attempt.endpoint)
         if failure.outcome is AttemptOutcome.NOT_APPLIED:
             self._unable.add(attempt.endpoint)
-        # A replica without contact to the leader still answers, and would delay every read.
+        # A replica that is partitioned from the leader still responds, and would delay every read.
         is_cut_off = failure.outcome is AttemptOutcome.NOT_APPLIED and attempt.endpoint in self._routes.preferred
         if is_cut_off or failure.outcome in {AttemptOutcome.UNSERVED, AttemptOutcome.UNKNOWN}:
             self._routes.distrust(attempt.endpoint, now_seconds)
         if (failure.is_foreign or failure.is_unimplemented) and not (attempt.is_probe or self._has_met_other_cluster):
-            # Only once: a balancer may lead to two clusters in turn.
+            # Probe only once, because a load balancer may alternate between two clusters.
             self._has_met_other_cluster = True
             self._probe_next(attempt.endpoint)
         if failure.outcome is not AttemptOutcome.UNSERVED:
@@ -345,7 +350,7 @@ class Attempts:
             raise self._refused(failure)
 
     def _note_reason(self, endpoint: str, failure: Failure) -> None:
-        """A timeout keeps the earlier reason, because the last attempt may be too short for an answer."""
+        """Record a failure reason. A timeout keeps the earlier reason too: the attempt may have been too short."""
         cause = self._causes.get(endpoint) if failure.is_timeout else None
         self._reasons[endpoint] = f"{cause}, then {failure.reason}" if cause else failure.reason
         if not failure.is_timeout and failure is not UNVERIFIED:
@@ -387,19 +392,19 @@ class Attempts:
         return NotApplied(f"no node served the {self._method.name} {when} ({asked}). {self._advice(step)}")
 
     def _advice(self, step: str) -> str:
-        """Return the next step for the user. A write's advice begins with the fact that nothing was done."""
+        """Format advice for the user. For a write, first state that it had no effect."""
         return f"Nothing was done; {step}" if self._method.is_write else step.capitalize()
 
 
 def kv_addresses(reply: MemberReply | kv_pb2.BatchReply) -> dict[int, str]:
-    """Return the KV address of each member that a reply names, by its node id."""
+    """Return the members' KV addresses from a reply, by node id."""
     if isinstance(reply, raft_pb2.NodeStatusReply):
         return {member.id: member.address.kv_address for member in reply.members}
     return {node_id: address.kv_address for node_id, address in reply.address_map.items()}
 
 
 class StreamAttempts:
-    """The attempts of one request. Iterate over it for the endpoints to ask, until one begins to answer."""
+    """The retry state of a streaming request. Iterating yields the endpoints to try."""
 
     def __init__(self, method_name: str, endpoints: Sequence[str]) -> None:
         self._method_name = method_name
@@ -409,7 +414,7 @@ class StreamAttempts:
         self.has_begun = False
         """Whether a reply has arrived."""
         self.has_new_token = False
-        """Whether a login has replaced a token that the current endpoint rejected. It is then asked once more."""
+        """Whether a login replaced a token that the current endpoint rejected. If so, the endpoint is retried once."""
 
     def __iter__(self) -> Iterator[str]:
         """Yield the endpoints in order. Raise the final error after the last one."""
@@ -421,7 +426,7 @@ class StreamAttempts:
         raise self._given_up()
 
     def failed(self, endpoint: str, failure: Failure) -> None:
-        """Process a failed attempt. Raise a `RequestError` if another one is useless."""
+        """Process a failed attempt. Raise a `RequestError` if the request was rejected or the stream had started."""
         if failure.outcome is AttemptOutcome.REFUSED:
             raise failure.error(f"the {self._method_name} was rejected: {failure.reason}")
         if self.has_begun:

@@ -1,13 +1,13 @@
-"""The order in which a client asks the endpoints of its cluster.
+"""The order in which a client tries the endpoints of its cluster.
 
-The time is an argument. Rules:
+The current time is passed in. Rules:
 
-- The leader comes first, because it need not forward. Then come the endpoint that answered last, the endpoints from the
-  user, and the other members. For reads, the endpoints that the user prefers come before all of them.
-- Endpoints that have failed recently come last, but are never omitted: they may be the only ones left.
-- The user's endpoints are never forgotten. The members are those in the latest reply.
+- The leader comes first, because it does not have to forward requests. It is followed by the endpoint that responded
+  last, the configured endpoints, and the other members. For reads, the preferred endpoints precede all of these.
+- Recently failed endpoints come last, but are never omitted: they may be the only ones left.
+- Configured endpoints are never dropped. The member list comes from the latest reply.
 
-Threads can share it without a lock: a reply replaces the view as a whole, and any thread's view is valid.
+Threads can share `Routes` without a lock: a reply replaces the whole view, and any thread's view is valid.
 """
 
 from collections.abc import Mapping
@@ -17,11 +17,12 @@ from typing import Final, NamedTuple
 from meteora.addresses import reachable_endpoint
 
 DISTRUST_SECONDS: Final = 10.0
-"""Seconds for which an endpoint that has failed comes last. Long enough that a member with an unreachable address
-rarely costs an attempt; short enough that the client finds a restarted leader."""
+"""Seconds for which a failed endpoint is tried last. Long enough that an unreachable member rarely costs an attempt,
+and short enough that the client finds a restarted leader.
+"""
 
 STALE_SECONDS: Final = 10.0
-"""Seconds after which a request whose reply names no members also asks for them."""
+"""Seconds after which the client refreshes the member list, if its replies don't include one."""
 
 
 class _View(NamedTuple):
@@ -35,74 +36,74 @@ class _View(NamedTuple):
 
 
 class Routes:
-    """The endpoints of a cluster, as one client knows them."""
+    """One client's view of a cluster's endpoints."""
 
     def __init__(self, seeds: tuple[str, ...], preferred: tuple[str, ...] = ()) -> None:
         self.seeds = tuple(dict.fromkeys(seeds + preferred))
-        """The user's endpoints."""
+        """The configured endpoints, including the preferred ones."""
         self.preferred = preferred
         """The endpoints that get reads first, such as a read replica."""
         self._view = _View(None, {}, 0, {}, None)
         self.endpoints: list[str] = list(self.seeds)
-        """The user's endpoints and the members, in the order without recent failures. Callers must not change it."""
+        """All configured and member endpoints in priority order, ignoring failures. Callers must not modify it."""
         self.cluster_id = 0
-        """The cluster that the client uses (see `cluster_choice`); 0 before it has chosen."""
+        """The id of the selected cluster (see `cluster_choice`); 0 before selection."""
         self.etcd_id = 0
-        """The same if that cluster is an etcd, else 0."""
+        """The cluster id if the cluster runs etcd, otherwise 0."""
         self.level = 0
-        """The feature level of the cluster, as a node last reported it."""
+        """The highest feature level that a node of the cluster has reported."""
         self.min_lease_seconds = 0
-        """The shortest lease, as a node last reported it; 0 if that node can't grant a lease with a write."""
+        """The minimum lease TTL that a node last reported; 0 if that node can't grant a lease as part of a write."""
         self.refreshed_at = -inf
-        """The time at which the client last asked for the members, with or without an answer."""
+        """The time of the last attempt to refresh the member list, successful or not."""
         self._term = 0
         self._failed_at_seconds: dict[str, float] = {}
         self._answering: set[str] = set()
 
     @property
     def members(self) -> Mapping[int, str]:
-        """Return the endpoint of each member by its node id, as in the latest reply."""
+        """Member endpoints by node id, from the latest reply."""
         return self._view.members
 
     def is_stale(self, now_seconds: float) -> bool:
-        """Return whether the client should ask for the members again."""
+        """Return whether the member list is due for a refresh."""
         return now_seconds - self.refreshed_at >= STALE_SECONDS
 
     def use(self, cluster_id: int) -> None:
-        """Use this cluster from now on, and forget the facts about another one. 0 changes nothing."""
+        """Switch to this cluster, and reset the state of the previous cluster. Do nothing for id 0."""
         if cluster_id not in (0, self.cluster_id):
             self._answering.clear()
             self.etcd_id = self.level = self.min_lease_seconds = self._term = 0
             self.cluster_id = cluster_id
 
     def note_server(self, etcd_id: int, level: int) -> None:
-        """Note the kind of server and the feature level in the status of a member."""
+        """Record the server type and the feature level from a member's status."""
         self.level = max(self.level, level) if etcd_id == self.etcd_id else level
         self.etcd_id = etcd_id
 
     def is_doubtful(self, endpoint: str) -> bool:
-        """Return whether the client has to find out which cluster is at `endpoint`."""
+        """Return whether the client must verify which cluster `endpoint` belongs to."""
         return not self.cluster_id or endpoint in self._failed_at_seconds
 
     def is_answering(self, endpoint: str) -> bool:
-        """Return whether the last attempt at `endpoint` got an answer."""
+        """Return whether `endpoint` is known to be responsive."""
         return endpoint in self._answering
 
     @property
     def answering_leader(self) -> str | None:
-        """Return the endpoint of the leader, if the last attempt there got an answer."""
+        """The leader's endpoint if it is known to be responsive, otherwise None."""
         leader = self._view.leader
         return leader if leader in self._answering else None
 
     def answering_reader(self, now_seconds: float) -> str | None:
-        """Return the first endpoint for reads, if the last attempt there got an answer."""
+        """Return the first endpoint for reads if it is known to be responsive, otherwise None."""
         if not self.preferred:
             return self.answering_leader
         first = self.order(now_seconds, is_read=True)[0]
         return first if first in self._answering else None
 
     def order(self, now_seconds: float, *, is_read: bool = False) -> list[str]:
-        """Return all endpoints, the first one to ask at the front. Callers must not change the list."""
+        """Return all endpoints in the order in which to try them. Callers must not modify the list."""
         endpoints = self.endpoints
         if is_read and self.preferred:
             endpoints = list(dict.fromkeys((*self.preferred, *endpoints)))
@@ -127,18 +128,18 @@ class Routes:
             self.endpoints = list(dict.fromkeys(endpoint for endpoint in known if endpoint is not None))
 
     def note_term(self, term: int) -> None:
-        """Note the term in a response without a leader. In a new term, the client asks nodes for the leader again."""
+        """Record the term of a response that has no leader id. A new term makes the client rediscover the leader."""
         if term > self._term:
             if self._term:
                 self._answering.clear()
             self._term = term
 
     def doubt(self, endpoint: str) -> None:
-        """Have `endpoint` asked for its status before its next request. It keeps its place."""
+        """Require a status probe before the next request to `endpoint`, without lowering its priority."""
         self.distrust(endpoint, -inf)
 
     def distrust(self, endpoint: str, now_seconds: float) -> None:
-        """Move `endpoint` to the end for a while, because it could not be reached or did not answer."""
+        """Move a failed endpoint to the end of the order for `DISTRUST_SECONDS`."""
         self._failed_at_seconds[endpoint] = now_seconds
         self._answering.discard(endpoint)
 

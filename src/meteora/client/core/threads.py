@@ -1,9 +1,9 @@
-"""Threads, and waiting for them, in programs with signal handlers or gevent.
+"""Thread primitives that work with signal handlers and gevent.
 
-A signal handler can raise between any two calls. `threading.Event` and `concurrent.futures.Future` may then keep their
-inner lock, and block the other thread forever. A `Flag` has no such lock.
+A signal handler can raise between any two calls. `threading.Event` and `concurrent.futures.Future` may then leave their
+internal lock held, which blocks the other thread forever. A `Flag` has no such lock.
 
-gevent turns threads into greenlets of one thread, but asyncio needs a thread of the system for each event loop.
+gevent turns threads into greenlets on one thread, but asyncio needs an OS thread for each event loop.
 """
 
 import sys
@@ -59,7 +59,7 @@ class Flag(threading.Event):
 
         if gevent := _gevent():
             hub = gevent.get_hub().loop
-            # Without an active watcher, gevent takes a wait for another thread for a deadlock.
+            # Without an active watcher, gevent treats waiting for another thread as a deadlock.
             with closing(hub.async_()) as watcher:
                 watcher.start(lambda: None)
                 sleep(lambda: hub.run_callback_threadsafe(lambda: woken.release() if woken.locked() else None))
@@ -69,13 +69,13 @@ class Flag(threading.Event):
 
 
 def ensure_threads_start() -> None:
-    """Raise `RuntimeError` while Python ends, as 3.12 does at the start of a thread. 3.11 would wait for it forever."""
+    """Raise `RuntimeError` during interpreter shutdown, as `Thread.start` does in 3.12. In 3.11 it would hang."""
     if sys.is_finalizing():
         raise RuntimeError("the client can't start a thread during interpreter shutdown")
 
 
 def start_thread(work: Callable[[], object], name: str) -> Callable[[float], object]:
-    """Run `work` in a daemon thread of the system. Return a function that joins it, with a timeout."""
+    """Run `work` in a daemon OS thread. Return a function that joins the thread with a timeout."""
     ensure_threads_start()
     gevent = _gevent()
     if gevent is None:
@@ -98,6 +98,6 @@ def start_thread(work: Callable[[], object], name: str) -> Callable[[float], obj
 
 
 def _gevent() -> Any:
-    """Return gevent if it has replaced this program's threads, and None otherwise."""
+    """Return the gevent module if it has monkey-patched `threading`, and None otherwise."""
     monkey = sys.modules.get("gevent.monkey")
     return import_module("gevent") if monkey and monkey.is_module_patched("threading") else None

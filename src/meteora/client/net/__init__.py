@@ -1,1 +1,1 @@
-"""The connections of both clients to nodes."""
+"""Connections and connection pools for both clients."""

@@ -1,7 +1,7 @@
-"""The connections of the asyncio client, and single attempts on them. `blocking_pool` is its twin for threads.
+"""The asyncio client's connection pool. `blocking_pool` is the equivalent for threads.
 
-Each event loop has its own connections, so a client works in one `asyncio.run` after another. The connections end with
-their loop, even if the program does not close the client.
+Each event loop has its own connections, so a client works across successive `asyncio.run` calls. Connections close when
+their loop shuts down, even if the application does not close the client.
 """
 
 import asyncio
@@ -44,20 +44,21 @@ from meteora.rpc.client.call import ClientCall
 from meteora.rpc.wire.status import CallFailed
 
 STANDSTILL_SECONDS: Final = 4 * KEEPALIVE_SECONDS
-"""Seconds of silence after which a connection may be lost. Normally, pings prevent such a silence; so the event loop
-has not run."""
+"""Seconds without data after which a connection is presumed lost. Keepalive pings prevent such a gap unless the event
+loop was not running.
+"""
 
 CHECK_SECONDS: Final = 0.5
-"""Seconds before a check, so that a crowd of cancellations costs few requests."""
+"""Seconds to delay a background check, so that a burst of cancellations causes few requests."""
 
 _Part = TypeVar("_Part")
 _Result = TypeVar("_Result")
 
 _Tasks = dict[asyncio.Task[Any], None]
-"""Tasks in the order of their start, so that a simulation cancels them alike in each run."""
+"""Tasks in start order, so that simulations cancel them deterministically."""
 
 Dial = asyncio.Task[NodeConnection | Exception]
-"""An attempt to connect. It returns an error instead of raising it, because there may be no caller left."""
+"""A connection attempt. It returns errors instead of raising them, because there may be no caller left."""
 
 
 class _Links:
@@ -66,30 +67,30 @@ class _Links:
     def __init__(self) -> None:
         self.open: dict[str, list[NodeConnection]] = {}
         self._dials: dict[str, tuple[Dial, float]] = {}
-        """The latest attempt to connect to each endpoint, with its start."""
+        """The latest connection attempt for each endpoint, with its start time."""
         self.owned: _Tasks = {}
         """The tasks that `close` cancels."""
         self.dialling: _Tasks = {}
-        """All attempts in progress."""
+        """All connection attempts in progress."""
         self.finishing: _Tasks = {}
-        """Last requests of contexts that were left."""
+        """Cleanup tasks of context managers that have exited."""
         self.check: asyncio.TimerHandle | asyncio.Task[None] | None = None
-        """The check that is due or runs. A timer comes first, because a loop that is ending must get no new task."""
+        """The scheduled or running check. It starts as a timer, because a closing loop must not get new tasks."""
         self.turns: WeakValueDictionary[bytes | str, asyncio.Lock] = WeakValueDictionary()
-        """Locks for the keys that tasks update, and for the endpoints at which they log in."""
+        """Locks that serialize updates per key, logins per endpoint, and shared lease grants per TTL."""
         self.parts: dict[type, Any] = {}
         self.queues: dict[object, Any] = {}
         self._until_loop_ends: AsyncGenerator[None, None] | None = None
 
     def usable(self, endpoint: str) -> NodeConnection | None:
-        """Return an open connection that takes a call."""
+        """Return an open connection that can accept a call, or None."""
         for connection in self.open.get(endpoint, ()):
             if connection.has_stream_capacity and monotonic() - connection.heard_seconds < STANDSTILL_SECONDS:
                 return connection
         return None
 
     def dial(self, endpoint: str, begin: Callable[[], Coroutine[Any, Any, NodeConnection | Exception]]) -> Dial:
-        """Return the attempt to connect that is in progress. Replace one whose name look-up takes too long."""
+        """Return the pending connection attempt. Start a new one if there is none or it is stuck, as in DNS."""
         dial, begun_seconds = self._dials.get(endpoint, (None, 0.0))
         if dial is None or dial.done() or monotonic() - begun_seconds > DIAL_SECONDS:
             dial = _start_in(self.dialling, begin())
@@ -97,14 +98,14 @@ class _Links:
         return dial
 
     async def add(self, endpoint: str, connection: NodeConnection) -> None:
-        """Keep a connection, until the loop ends at the latest."""
+        """Add a connection, and ensure that it closes when the loop shuts down."""
         self.open.setdefault(endpoint, []).append(connection)
         if self._until_loop_ends is None:
             self._until_loop_ends = self._end_with_loop()
             await anext(self._until_loop_ends)
 
     async def _end_with_loop(self) -> AsyncGenerator[None, None]:
-        """End the connections when the loop ends: `asyncio.run` closes all asynchronous generators then."""
+        """Close the connections at loop shutdown, when `asyncio.run` closes all asynchronous generators."""
         try:
             yield
         finally:
@@ -119,14 +120,14 @@ class _Links:
                 await asyncio.wait([check])
 
     def abort(self) -> None:
-        """End all connections at once."""
+        """Abort all connections."""
         connections = [connection for each in self.open.values() for connection in each]
         self.open.clear()
         for connection in connections:
             connection.abort()
 
     async def close(self) -> None:
-        """End the tasks and the connections."""
+        """Cancel the tasks and close the connections."""
         await self._end_tasks()
         await _cancel(self.dialling)
         connections = [connection for each in self.open.values() for connection in each]
@@ -138,10 +139,10 @@ class _Links:
 
 
 class AsyncPool(AsyncSender[NodeConnection]):
-    """The connections of a client: one per endpoint, opened on first use, and more if the node takes no more calls."""
+    """A pool with one lazily opened connection per endpoint, and more when a connection reaches its stream limit."""
 
     interruption = asyncio.CancelledError
-    """A program's time limit raises this in a call."""
+    """The exception that an application timeout raises in a call."""
 
     def __init__(
         self, target: Target, login: Login, on_lost: Callable[[], object], cluster_id: Callable[[], int] = lambda: 0
@@ -159,13 +160,13 @@ class AsyncPool(AsyncSender[NodeConnection]):
         return links
 
     async def pause(self, seconds: float) -> None:
-        """Let `seconds` pass, or nothing if it is 0."""
+        """Sleep for `seconds`, if positive."""
         if seconds > 0:
             await asyncio.sleep(seconds)
 
     @asynccontextmanager
     async def turn(self, key: bytes | str, wait_seconds: float) -> AsyncGenerator[None, None]:
-        """Let tasks update a key, or log in at an endpoint, one after the other, for a limited time."""
+        """Serialize tasks that use the same `key`. After `wait_seconds`, proceed without the lock."""
         lock = self._links().turns.setdefault(key, asyncio.Lock())
         has_turn = False
         with suppress(TimeoutError):
@@ -183,7 +184,7 @@ class AsyncPool(AsyncSender[NodeConnection]):
         return self._links().queues
 
     def of_loop(self, kind: type[_Part], *arguments: object) -> _Part:
-        """Return the client's one object of a class on this event loop. The first call makes it from `arguments`."""
+        """Return the client's instance of `kind` for this event loop. Create it from `arguments` on first use."""
         parts = self._links().parts
         if kind not in parts:
             parts[kind] = kind(*arguments)
@@ -195,16 +196,16 @@ class AsyncPool(AsyncSender[NodeConnection]):
 
     @property
     def tasks(self) -> set[asyncio.Task[Any]]:
-        """The tasks that `close` waits for or ends: last requests of contexts, and attempts to connect."""
+        """The cleanup tasks that `close` waits for, and the connection attempts that it cancels."""
         links = self._links()
         return {*links.finishing, *links.dialling}
 
     def finish(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run the last requests of a context, even if the caller is cancelled. `close` waits for them."""
+        """Run a context manager's cleanup in a task that survives the caller's cancellation. `close` waits for it."""
         return _start_in(self._links().finishing, work)
 
     def check_soon(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run `work` in a task after `CHECK_SECONDS`, unless a check is due or runs. `close` cancels it."""
+        """Run `work` in a task after `CHECK_SECONDS`, unless a check is scheduled or running. `close` cancels it."""
         links = self._links()
 
         def begin() -> None:
@@ -275,9 +276,9 @@ class AsyncPool(AsyncSender[NodeConnection]):
         has_more: bool = False,
         etcd_id: int = METEORA,
     ) -> BidiStream[RequestT, ReplyT] | Failure:
-        """Begin a call with several replies, or return its failure.
+        """Open a streaming call, or return the failure.
 
-        `has_more`: other requests may follow.
+        Set `has_more` to keep the request side open for further messages.
         """
         connection = await self._connection(endpoint, monotonic() + 2 * DIAL_SECONDS)
         if isinstance(connection, Failure):
@@ -298,18 +299,18 @@ class AsyncPool(AsyncSender[NodeConnection]):
         request: RequestT,
         timeout_seconds: float,
     ) -> dict[int, ReplyT | Failure]:
-        """Make one attempt at each endpoint, all at once. Return the results by the keys of `endpoints`."""
+        """Make one attempt at each endpoint concurrently. Return the results with the same keys as `endpoints`."""
         attempts = (self.send(endpoint, method, lambda: request, timeout_seconds) for endpoint in endpoints.values())
         return dict(zip(endpoints, await asyncio.gather(*attempts), strict=True))
 
     async def close(self) -> None:
-        """End all connections, tasks and threads after the last requests of contexts. Can be called again."""
+        """Wait for cleanup tasks, then close all connections and stop all tasks and threads. Idempotent."""
         links = self._links()
         if links.finishing:
             await asyncio.wait(links.finishing)
         self._is_closed = True
         await links.close()
-        if links.finishing:  # Those of the cancelled tasks, which fail at once.
+        if links.finishing:  # Cleanup started by the cancelled tasks; it fails immediately.
             await asyncio.wait(links.finishing)
         for seconds in pauses_for_threads(links):
             await self.pause(seconds)
@@ -391,7 +392,7 @@ class AsyncPool(AsyncSender[NodeConnection]):
                 dialling.result().close()
             raise
         connection = NodeConnection(target.scheme)
-        # A compiled connection takes no weak reference. Its future lives as long.
+        # A compiled connection does not support weak references. Its future has the same lifetime.
         finalize_socket(connection.ready, sock)
         try:
             async with asyncio.timeout(DIAL_SECONDS):
@@ -403,7 +404,7 @@ class AsyncPool(AsyncSender[NodeConnection]):
 
 
 def _start_in(tasks: _Tasks, work: Coroutine[Any, Any, _Result]) -> asyncio.Task[_Result]:
-    """Start a task, which is in `tasks` until it ends."""
+    """Start a task, and keep it in `tasks` until it finishes."""
     task = asyncio.create_task(work)
     tasks[task] = None
     task.add_done_callback(tasks.pop)
@@ -418,11 +419,15 @@ async def _cancel(tasks: _Tasks) -> None:
 
 
 def _on_loop(dialling: Future[_Result]) -> asyncio.Future[_Result]:
-    """Wrap a thread's future. Under gevent, the thread is a greenlet of the loop's, for which 3.14 wakes no loop."""
+    """Wrap a thread's future, and wake the loop when it completes.
+
+    Under gevent, the thread is a greenlet on the loop's own thread, and Python 3.14 does not wake the loop in that
+    case.
+    """
     wrapped = asyncio.wrap_future(dialling)
 
     def wake(_: object) -> None:
-        with suppress(RuntimeError):  # The loop has ended.
+        with suppress(RuntimeError):  # The loop is closed.
             wrapped.get_loop().call_soon_threadsafe(lambda: None)
 
     dialling.add_done_callback(wake)
@@ -432,7 +437,7 @@ def _on_loop(dialling: Future[_Result]) -> asyncio.Future[_Result]:
 async def _shake_hands(
     connection: NodeConnection, sock: socket.socket, context: ssl.SSLContext | None, server_name: str
 ) -> None:
-    """Wait until the node has shown that it speaks HTTP/2. On any failure, close the socket. Raises `OSError`."""
+    """Complete the TLS (if any) and HTTP/2 handshakes, or raise `OSError`. Close the socket on any failure."""
     try:
         await connect_protocol(connection, sock, ssl=context, server_hostname=server_name if context else None)
         await connection.ready
@@ -454,9 +459,9 @@ def _begin_call(
     timeout_seconds: float,
     spare_seconds: float,
 ) -> Callable[[], None]:
-    """Have `on_result` called with the reply to one message. Return a function that gives the call up before that.
+    """Start a unary call that passes its result to `on_result`. Return a function that cancels the call.
 
-    Raises `StreamEnded` if the connection takes no more calls.
+    Raise `StreamEnded` if the connection accepts no more calls.
     """
     call, end_seconds = connection.begin_call(headers, message, spare_seconds), monotonic() + timeout_seconds
     timer: asyncio.TimerHandle

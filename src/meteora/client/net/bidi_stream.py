@@ -1,4 +1,4 @@
-"""One call with several replies, and possibly several requests, of the asyncio client."""
+"""Server-streaming and bidirectional calls of the asyncio client."""
 
 import asyncio
 from collections.abc import Callable
@@ -14,7 +14,7 @@ from meteora.rpc.wire.status import CallFailed
 
 
 class BidiStream(Generic[RequestT, ReplyT]):
-    """A call on asyncio whose replies arrive one by one. It lasts until `close`."""
+    """A streaming call on asyncio. The caller must `close` it."""
 
     def __init__(
         self,
@@ -23,7 +23,7 @@ class BidiStream(Generic[RequestT, ReplyT]):
         method: Method[RequestT, ReplyT],
         is_closing: Callable[[], bool],
     ) -> None:
-        """`is_closing` returns whether the client ends its connections."""
+        """Wrap a call. `is_closing` returns whether the client is closing."""
         self._connection = connection
         self._call = call
         self._method = method
@@ -33,17 +33,17 @@ class BidiStream(Generic[RequestT, ReplyT]):
 
     @property
     def is_over(self) -> bool:
-        """Return whether no more data will arrive."""
+        """Whether no more data will arrive."""
         return self._call.is_over
 
     @property
     def is_arriving(self) -> bool:
-        """Return whether the next reply is in transit."""
+        """Whether the next reply is partly received and still arriving."""
         return self._connection.is_arriving(self._call)
 
     @property
     def received_bytes(self) -> int:
-        """Return a count that changes whenever bytes of a reply arrive."""
+        """A counter that changes whenever reply bytes arrive."""
         return self._call.received_bytes
 
     def send(self, request: RequestT) -> None:
@@ -51,9 +51,9 @@ class BidiStream(Generic[RequestT, ReplyT]):
         self._connection.send_on(self._call, request.SerializeToString(), has_more=True)
 
     async def next(self, timeout_seconds: float = inf, max_bytes: float = inf) -> ReplyT | Failure | None:
-        """Return the next reply, or a failure. Return None after the last one, or if none arrives in time.
+        """Return the next reply or a failure. Return None at the end of the stream or on timeout.
 
-        Don't wait for the rest of a reply that is longer than `max_bytes`.
+        Also return None instead of waiting for the rest of a reply larger than `max_bytes`.
         """
         is_late = False
 
@@ -86,7 +86,7 @@ class BidiStream(Generic[RequestT, ReplyT]):
         return CLIENT_CLOSING if self._is_closing() else failure_of(failure)
 
     def close(self) -> None:
-        """Cancel the call, unless it is over. A wait for the next reply ends."""
+        """Cancel the call if it is still active, and wake a pending `next`."""
         self._connection.end_call(self._call)
         self._progress.set()
         self._connection.end_if_retired()

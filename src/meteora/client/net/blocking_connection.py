@@ -1,14 +1,14 @@
-"""A connection that threads share, without an event loop and without a thread of its own.
+"""A connection that threads share, without an event loop or a background thread.
 
-One of the waiting threads reads for all of them. When it has its own answer, it passes the reading on to another one.
-So a single caller sends and receives by itself, and nothing runs in the background.
-Without this connection, a blocking call takes 2.7 times the CPU.
+One waiting thread, the reader, reads for all of them. When its own response arrives, another thread becomes the reader.
+A single caller therefore does all I/O on its own thread. Without this design, a blocking call uses 2.7 times as much
+CPU.
 
 Invariants:
 
-- Only `_do` touches the state of the connection and of TLS. It runs in one thread at a time, and never waits.
+- Only `_do` touches the connection and TLS state. It runs in one thread at a time, and never waits for I/O.
 - A signal handler can interrupt a thread anywhere. If a handler raises within `_do`, the state may be inconsistent, so
-  the connection ends. If it uses the same client, it finds `is_interrupted`, and takes another connection.
+  the connection is closed. A handler that uses the same client sees `is_interrupted`, and uses another connection.
 - No thread relies on the reader for longer than `READER_TIMEOUT_SECONDS`.
 """
 
@@ -38,22 +38,22 @@ T = TypeVar("T")
 RECEIVE_BYTES: Final = 256 << 10
 
 MAX_UNSENT_BYTES: Final = 256 << 10
-"""Bytes that may wait for the socket. Above this, streams pause."""
+"""High-water mark of the write buffer in bytes. Above it, streams pause."""
 
 TRUSTED_SECONDS: Final = KEEPALIVE_SECONDS
-"""Seconds of silence after which the client pings a connection before it uses it."""
+"""Seconds without data after which the client pings a connection before reusing it."""
 
 WRITER_SECONDS: Final = 0.05
 """Seconds after which a thread that waits for space in the socket's buffer checks whether it must read, too."""
 
 READER_TIMEOUT_SECONDS: Final = 0.25
-"""Seconds after which a waiting thread checks whether the reader works. A signal handler or a debugger can block it."""
+"""Seconds after which a waiting thread checks whether the reader is stuck, as in a signal handler or a debugger."""
 
 _AGAIN: Final = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
 class Timer:
-    """A call that is due at a time."""
+    """A scheduled callback."""
 
     def __init__(self, due_seconds: float, callback: Callable[..., object], arguments: tuple[Any, ...]) -> None:
         self.due_seconds = due_seconds
@@ -62,37 +62,37 @@ class Timer:
         self.is_cancelled = False
 
     def cancel(self) -> None:
-        """Cancel the call."""
+        """Cancel the callback."""
         self.is_cancelled = True
 
 
 class CallbackQueue:
-    """The part of an event loop that an HTTP/2 connection uses. It runs nothing by itself."""
+    """The subset of an event loop that an HTTP/2 connection uses. The owner must call `run` and `run_timers`."""
 
     def __init__(self) -> None:
         self._soon: deque[tuple[Callable[..., object], tuple[Any, ...]]] = deque()
         self._later: list[Timer] = []
 
     def call_soon(self, callback: Callable[..., object], *arguments: Any) -> None:
-        """Call it in the next iteration."""
+        """Schedule `callback` for the next `run`."""
         self._soon.append((callback, arguments))
 
     def call_later(self, seconds: float, callback: Callable[..., object], *arguments: Any) -> Timer:
-        """Call it in the first iteration after so many seconds."""
+        """Schedule `callback` for the first `run_timers` after `seconds`."""
         timer = Timer(monotonic() + seconds, callback, arguments)
         self._later.append(timer)
         return timer
 
     def create_future(self) -> "asyncio.Future[Any]":
-        """Return a future, which no task awaits here."""
+        """Return a future that is polled instead of awaited."""
         return asyncio.Future(loop=cast(asyncio.AbstractEventLoop, self))
 
     def get_debug(self) -> bool:
-        """Return False; futures ask for it."""
+        """Return False. `asyncio.Future` requires this method."""
         return False
 
     def seconds_left(self) -> float:
-        """Return how long it is until the next timer is due."""
+        """Return the seconds until the next timer is due."""
         return min((timer.due_seconds for timer in self._later), default=float("inf")) - monotonic()
 
     def run(self) -> None:
@@ -120,7 +120,7 @@ class SocketTransport(asyncio.Transport):
         super().__init__()
         self._socket = sock
         self._pending: Callable[[], int] = getattr(sock, "pending", int)
-        """Returns the bytes that TLS has decrypted and nobody has read. The socket does not report them."""
+        """A function that returns the number of decrypted but unread TLS bytes. Polling does not report them."""
         self._protocol = protocol
         self._callbacks = callbacks
         self._unsent: deque[memoryview] = deque()
@@ -129,7 +129,7 @@ class SocketTransport(asyncio.Transport):
 
     @property
     def has_unsent(self) -> bool:
-        """Return whether data waits for the socket."""
+        """Whether the write buffer contains data."""
         return self._unsent_bytes > 0
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
@@ -140,7 +140,7 @@ class SocketTransport(asyncio.Transport):
         return self._is_closing
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Send as much as the socket accepts, and keep the rest."""
+        """Send as much as the socket accepts, and buffer the rest."""
         if self._is_closing:
             return
         self._unsent.append(memoryview(data))
@@ -151,7 +151,7 @@ class SocketTransport(asyncio.Transport):
             self._protocol.pause_writing()
 
     def send(self) -> None:
-        """Send as much of the kept data as the socket accepts."""
+        """Send as much buffered data as the socket accepts."""
         try:
             while self._unsent:
                 count = self._socket.send(self._unsent[0])
@@ -170,7 +170,7 @@ class SocketTransport(asyncio.Transport):
             self._protocol.resume_writing()
 
     def receive(self) -> None:
-        """Pass all available data to the protocol."""
+        """Read from the socket without blocking, and pass the data to the protocol."""
         while not self._is_closing:
             try:
                 data = self._socket.recv(RECEIVE_BYTES)
@@ -187,27 +187,27 @@ class SocketTransport(asyncio.Transport):
                 return
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the transport, discarding buffered data."""
         self._lose(None)
 
     def abort(self) -> None:
-        """End the connection."""
+        """Close the transport, discarding buffered data."""
         self._lose(None)
 
     def _lose(self, error: OSError | None) -> None:
         if error is not None and error.errno is None:
-            # The errors of a socket have a number. This one is a signal handler's, such as a `TimeoutError`.
+            # Socket errors have an errno. This error came from a signal handler, for example a `TimeoutError`.
             raise error
         if not self._is_closing:
             self._is_closing = True
             self._unsent.clear()
             self._unsent_bytes = 0
-            # Called later, as by an event loop: not from within a call of the protocol.
+            # Defer the callback, as an event loop does, so that the protocol is not re-entered.
             self._callbacks.call_soon(self._protocol.connection_lost, error)
 
 
 class Watch:
-    """Waits for events of one socket. Used by one thread at a time."""
+    """A poller for one socket. Only one thread may use it at a time."""
 
     def __init__(self, sock: socket.socket) -> None:
         self._socket = sock
@@ -217,7 +217,7 @@ class Watch:
         self._is_green = is_green("select")
 
     def wait(self, events: int, seconds: float) -> int:
-        """Return the events that have occurred, after `seconds` at the latest."""
+        """Wait up to `seconds` for `events`. Return the ready events, or 0 on timeout."""
         if self._is_green:
             try:
                 return self._wait_for_copy(events, seconds)
@@ -231,7 +231,7 @@ class Watch:
         return ready[0][1] if ready else 0
 
     def _wait_for_copy(self, events: int, seconds: float) -> int:
-        """Wait for a copy of the descriptor: eventlet raises if two threads wait for the same one."""
+        """Poll a duplicate of the file descriptor: eventlet raises if two threads wait on the same descriptor."""
         copy = socket.dup(self._socket.fileno())
         try:
             with Selector() as selector:
@@ -250,19 +250,19 @@ class Caller:
     def __init__(self) -> None:
         self.thread_id = 0
         self.watch: Watch | None = None
-        """Waits for the socket, if this thread is or was the reader."""
+        """The socket poller, if this thread is or was the reader."""
         self._is_woken = False
         self._signal = threading.Lock()
         self._signal.acquire()
 
     def wake(self) -> None:
-        """Make the thread check again. Called from within `_do`."""
+        """Wake the thread so that it rechecks its condition. Call this only within `_do`."""
         if not self._is_woken:
             self._is_woken = True
             self._signal.release()
 
     def sleep(self, seconds: float) -> bool:
-        """Wait for `wake`. Return False after `seconds` without it."""
+        """Wait up to `seconds` for `wake`. Return False on timeout."""
         if not self._signal.acquire(timeout=seconds):
             return False
         self._is_woken = False
@@ -273,12 +273,12 @@ class BlockingConnection:
     """A connection to a node, for any number of threads."""
 
     def __init__(self, sock: socket.socket, scheme: bytes) -> None:
-        """`sock` is connected, and does not block."""
+        """Wrap a connected, non-blocking socket."""
         self._socket = sock
-        # Closes the socket of a client that the program does not close. If that is used again while the program ends,
-        # it connects again.
+        # Close the socket even if the application never closes the client. A client that is used later during
+        # interpreter shutdown reconnects.
         finalize_socket(self, sock, sock.close)
-        # Reentrant, because a signal handler can come before `_owner_id` is set, and after it was cleared.
+        # Reentrant, because a signal handler can run before `_owner_id` is set or after it is cleared.
         self._lock = threading.RLock()
         self._owner_id: int | None = None
         """The thread that runs `_do`."""
@@ -299,7 +299,7 @@ class BlockingConnection:
         self._callbacks.run()
 
     def is_ready_within(self, seconds: float) -> bool:
-        """Wait until the node has shown that it speaks HTTP/2. Raise `OSError` if it ends the connection."""
+        """Return whether the HTTP/2 handshake completes within `seconds`. Raise `OSError` if the connection closes."""
         self._wait(Caller(), self._http2.ready.done, monotonic() + seconds)
         if not self._http2.is_closing:
             return self._http2.ready.done()
@@ -307,16 +307,16 @@ class BlockingConnection:
 
     @property
     def is_interrupted(self) -> bool:
-        """Return whether this thread was interrupted in `_do`, and can't use the connection until that continues."""
+        """Whether this thread was interrupted in `_do`, and can't use the connection until `_do` finishes."""
         return self._owner_id == threading.get_ident()
 
     @property
     def has_stream_capacity(self) -> bool:
-        """Return whether the node takes another call now."""
+        """Whether the connection can accept another call now."""
         return self._http2.has_stream_capacity
 
     def is_alive(self, timeout_seconds: float) -> bool:
-        """Return whether the node responds. After a silence, ping it."""
+        """Return whether the node is responsive. Ping it if no data has arrived for `TRUSTED_SECONDS`."""
         asked_seconds = monotonic()
         is_known = self._do(partial(self._is_known_alive, asked_seconds))
         if is_known is not None:
@@ -337,7 +337,7 @@ class BlockingConnection:
         return None
 
     def call(self, headers: bytes, message: bytes, timeout_seconds: float, spare_seconds: float) -> bytes | CallFailed:
-        """Return the reply to one message. Raises `StreamEnded` if the connection takes no more calls."""
+        """Send a message and return the reply. Raise `StreamEnded` if the connection accepts no more calls."""
         check_seconds = end_seconds = monotonic() + timeout_seconds
         caller = Caller()
         call = self._do(partial(_begin, caller, partial(self._http2.begin_call, headers, message, spare_seconds)))
@@ -354,9 +354,9 @@ class BlockingConnection:
             self._end(call)
 
     def stream(self, headers: bytes, message: bytes) -> Generator[bytes | CallFailed, None, None]:
-        """Yield the replies to one message as they arrive. The last one is the failure, if there is one.
+        """Send a message and yield the replies as they arrive. If the call fails, yield the failure last.
 
-        Raise `StreamEnded` if the connection takes no more calls.
+        Raise `StreamEnded` if the connection accepts no more calls.
         """
         caller, home = Caller(), Home()
         call = self._do(partial(_begin, caller, partial(ClientCall, self._http2, headers, message)))
@@ -384,10 +384,10 @@ class BlockingConnection:
 
         self._do_later_if_interrupted(end)
 
-    # One thread at a time
+    # Mutual exclusion
 
     def _do(self, work: Callable[[], T]) -> T:
-        """Run `work` and the callbacks that it causes, in one thread at a time."""
+        """Run `work` and the callbacks that it schedules, while holding the lock."""
         thread_id = threading.get_ident()
         with self._lock:
             self._owner_id = thread_id
@@ -395,7 +395,7 @@ class BlockingConnection:
                 result = work()
                 self._callbacks.run()
             except StreamEnded:
-                # Nothing was begun.
+                # No call was started, so the state is consistent.
                 raise
             except BaseException:
                 self._cut()
@@ -405,9 +405,9 @@ class BlockingConnection:
             return result
 
     def _do_later_if_interrupted(self, work: Callable[[], object]) -> None:
-        """Run `work`, at the end of the interrupted `_do` if this thread is in one.
+        """Run `work` now, or defer it to the end of `_do` if this thread was interrupted there.
 
-        Signal handlers close clients, and the garbage collector ends streams.
+        That happens when a signal handler closes the client, or the garbage collector closes a stream.
         """
         if self.is_interrupted:
             self._callbacks.call_soon(work)
@@ -417,7 +417,7 @@ class BlockingConnection:
     # Waiting
 
     def _wait(self, caller: Caller, is_done: Callable[[], bool], end_seconds: float) -> bool:
-        """Wait until `is_done`, which runs within `_do`. Return False at the end of the time."""
+        """Wait until `is_done`, which runs within `_do`, is true. Return False on timeout or disconnect."""
         look = partial(self._look, caller, is_done)
         caller.thread_id = threading.get_ident()
         try:
@@ -436,7 +436,7 @@ class BlockingConnection:
             self._do(partial(self._leave, caller))
 
     def _look(self, caller: Caller, is_done: Callable[[], bool]) -> bool | None:
-        """Return whether the caller has its answer; None if it must wait."""
+        """Return True if done, or False if the connection is closing. Otherwise add the waiter and return None."""
         if is_done():
             return True
         if self._http2.is_closing:
@@ -451,7 +451,7 @@ class BlockingConnection:
         return None
 
     def _stand_in(self, caller: Caller) -> None:
-        """Read in place of a reader that has not read the available data."""
+        """Read any available data. If there was some, take over from the stalled reader."""
         heard_seconds = self._http2.heard_seconds
         self._transport.receive()
         self._callbacks.run_timers()
@@ -459,7 +459,7 @@ class BlockingConnection:
             self._replace_reader(caller)
 
     def _replace_reader(self, caller: Caller) -> None:
-        # The other thread may still wait with its own selector.
+        # The previous reader may still be waiting on its selector.
         self._watch = caller.watch = Watch(self._socket)
         self._reader = caller
 
@@ -469,7 +469,7 @@ class BlockingConnection:
         if self._reader is caller:
             self._reader = None
         if self._reader is None and self._callers:
-            # If the next reader has its answer, too, it wakes another one.
+            # If the woken thread is also done, it wakes another.
             next(iter(self._callers)).wake()
         self._close_if_done()
 
@@ -482,7 +482,7 @@ class BlockingConnection:
 
     def _go_on(self, reader: Caller, ready: int) -> None:
         if self._reader is not reader:
-            # Another thread reads, and waits for the same bytes.
+            # Another thread has become the reader, and is waiting for the same bytes.
             return
         if ready & selectors.EVENT_WRITE:
             self._transport.send()
@@ -494,20 +494,20 @@ class BlockingConnection:
         self._callbacks.run_timers()
 
     def _write(self, seconds: float) -> None:
-        """Wait until the socket accepts more data, and send it: the reader does not know about this data."""
+        """Wait until the socket is writable, and send buffered data. The reader may not be polling for writes."""
         Watch(self._socket).wait(selectors.EVENT_WRITE, seconds)
         self._do(self._transport.send)
 
-    # The end
+    # Closing
 
     def retire(self) -> None:
-        """End the connection when its calls have ended. The client starts no more on it."""
+        """Close the connection once its calls have finished. The client must not start new calls on it."""
         self._is_retired = True
         self._do_later_if_interrupted(self._http2.cancel_ping)
         self._do_later_if_interrupted(self._close_if_done)
 
     def close(self) -> None:
-        """End the connection and all calls on it."""
+        """Close the connection and fail all its calls."""
 
         def close() -> None:
             self._cut()
@@ -516,7 +516,7 @@ class BlockingConnection:
         self._do_later_if_interrupted(close)
 
     def _cut(self) -> None:
-        """End the connection and all calls on it, in any state."""
+        """Abort the connection and all its calls, regardless of its state."""
         if not self._http2.closed.done():
             self._http2.abort()
             self._http2.connection_lost(None)
@@ -525,7 +525,7 @@ class BlockingConnection:
                 self._socket.shutdown(socket.SHUT_RDWR)
 
     def _close_if_done(self) -> None:
-        """Close the socket when no thread uses it."""
+        """Close the socket of a retired or closing connection once no call or thread uses it."""
         if (self._is_retired or self._http2.is_closing) and not self._http2.streams and not self._callers:
             self._socket.close()
 

@@ -1,4 +1,4 @@
-"""The connections of the blocking client, and single attempts on them. Thread-safe. Its twin is `async_pool`."""
+"""The blocking client's thread-safe connection pool. `async_pool` is the equivalent for asyncio."""
 
 import ssl
 import threading
@@ -33,7 +33,7 @@ from meteora.rpc.wire.status import CallFailed
 
 
 class _Dial:
-    """An attempt to connect, in a thread of its own."""
+    """A connection attempt that runs in its own thread."""
 
     def __init__(self, connect: Callable[[], BlockingConnection], owner: object) -> None:
         self.begun_seconds = monotonic()
@@ -44,7 +44,7 @@ class _Dial:
     def _run(self, connect: Callable[[], BlockingConnection]) -> None:
         try:
             self.result = connect()
-        except Exception as error:  # noqa: BLE001  the request's error names it
+        except Exception as error:  # noqa: BLE001  reported in the request's error
             self.result = not_connected(error)
         self.done.set()
 
@@ -56,19 +56,19 @@ class _Links:
         # Reentrant, because signal handlers may use the client, too.
         self.dialling = threading.RLock()
         self.checking = threading.Lock()
-        """Held while a check is due or runs."""
+        """A lock that is held while a check is scheduled or running."""
         self.closed = Flag()
         self.open: dict[str, list[BlockingConnection]] = {}
         self.dials: dict[str, _Dial] = {}
         self.turns: WeakValueDictionary[bytes | str, threading.RLock] = WeakValueDictionary()
-        """Locks for the keys that threads update, and for the endpoints at which they log in."""
+        """Locks that serialize updates per key, logins per endpoint, and shared lease grants per TTL."""
 
 
 class BlockingPool(Sender[BlockingConnection]):
-    """The connections of a client: one per endpoint, opened on first use, and more if the node takes no more calls."""
+    """A pool with one lazily opened connection per endpoint, and more when a connection reaches its stream limit."""
 
     interruption = BaseException
-    """A program's time limit raises this in a call, from a signal handler or by gevent."""
+    """The exception that an application timeout raises in a call, from a signal handler or gevent."""
 
     def __init__(
         self, target: Target, login: Login, on_lost: Callable[[], object], cluster_id: Callable[[], int] = lambda: 0
@@ -77,13 +77,13 @@ class BlockingPool(Sender[BlockingConnection]):
         self._links = PerProcess(_Links)
 
     def pause(self, seconds: float) -> None:
-        """Let `seconds` pass, or nothing if it is 0."""
+        """Sleep for `seconds`, if positive."""
         if seconds > 0:
             time.sleep(seconds)
 
     @contextmanager
     def turn(self, key: bytes | str, wait_seconds: float) -> Generator[None, None, None]:
-        """Let threads update a key, or log in at an endpoint, one after the other, for a limited time."""
+        """Serialize threads that use the same `key`. After `wait_seconds`, proceed without the lock."""
         lock = self._links.get().turns.setdefault(key, threading.RLock())
         has_turn = lock.acquire(timeout=wait_seconds)
         try:
@@ -93,7 +93,7 @@ class BlockingPool(Sender[BlockingConnection]):
                 lock.release()
 
     def check_soon(self, work: Callable[[], None]) -> None:
-        """Run `work` in a thread after `CHECK_SECONDS`, unless a check is due or runs."""
+        """Run `work` in a thread after `CHECK_SECONDS`, unless a check is scheduled or running."""
         links = self._links.get()
         checking = links.checking
 
@@ -131,7 +131,7 @@ class BlockingPool(Sender[BlockingConnection]):
         request: RequestT,
         timeout_seconds: float,
     ) -> dict[int, ReplyT | Failure]:
-        """Make one attempt at each endpoint, all at once. Return the results by the keys of `endpoints`."""
+        """Make one attempt at each endpoint concurrently. Return the results with the same keys as `endpoints`."""
         links = self._links.get()
         attempts = {
             key: in_thread(
@@ -142,7 +142,7 @@ class BlockingPool(Sender[BlockingConnection]):
         return {key: attempt.result() for key, attempt in attempts.items()}
 
     def close(self) -> None:
-        """End all connections and threads. Can be called again."""
+        """Close all connections, and wait briefly for the pool's threads. Idempotent."""
         self._is_closed = True
         links = self._links.get()
         links.closed.set()
@@ -182,12 +182,12 @@ class BlockingPool(Sender[BlockingConnection]):
         try:
             links.open[endpoint].remove(connection)
         except (KeyError, ValueError):
-            return  # Another thread was first.
+            return  # Another thread has already removed it.
         connection.retire()
         self._on_lost()
 
     def _dial(self, links: _Links, endpoint: str) -> _Dial:
-        """Return the attempt to connect that is in progress. Replace one whose name look-up takes too long."""
+        """Return the pending connection attempt. Start a new one if there is none or it is stuck, as in DNS."""
         with links.dialling:
             dial = links.dials.get(endpoint)
             if dial is None or dial.done.is_set() or monotonic() - dial.begun_seconds > DIAL_SECONDS:
@@ -195,7 +195,7 @@ class BlockingPool(Sender[BlockingConnection]):
             return dial
 
     def _open(self, links: _Links, endpoint: str) -> BlockingConnection:
-        """Connect, in a thread of its own. Raises `OSError`."""
+        """Connect, or raise `OSError`. Retry once after a TLS error if the TLS files changed. Runs in a dial thread."""
         tls = self._target.tls
         if tls is None:
             return self._connect(links, endpoint, None)

@@ -20,22 +20,25 @@ from meteora.rpc.wire.deadline import FROM_ARRIVAL
 from meteora.rpc.wire.status import CallFailed
 
 KEEPALIVE_SECONDS: Final = 1.5
-"""Seconds without data after which a connection is pinged. It ends if the answer takes as long again.
+"""Seconds without data before a keepalive ping, and the timeout for the ping's response.
 
-The whole check takes three times as long at most, less than the default deadline. So a peer that vanished costs a
-request some time, but does not make it fail. A ping behind uploads gets their time, too."""
+Detection takes at most three times this long, which is less than the default request timeout. So a dead peer delays a
+request, but does not make it fail. A ping queued behind uploads also gets their transfer time.
+"""
 
 STALL_SECONDS: Final = 1.0
-"""Seconds without data after which a response has stalled. TCP can repeat a lost packet twice in this time."""
+"""Seconds without data after which a response counts as stalled. TCP can retransmit a packet twice in this time."""
 
 RECHECK_SECONDS: Final = 0.25
-"""Seconds between checks of a late call during a transfer."""
+"""Seconds between checks of an overdue call during a transfer."""
 
 CONNECTION_WINDOW_BYTES: Final = 1 << 30
-"""The program decides how many streams it reads slowly. Each has its own window, so none blocks other calls."""
+"""The connection's flow-control window in bytes. It is large because the application may read any number of streams
+slowly. Each stream has its own window, so a slow stream does not block other calls.
+"""
 
 MAX_CACHED_BLOCKS: Final = 64
-"""Blocks of headers that a connection caches. A node sends a few of them repeatedly."""
+"""Maximum header blocks cached per connection. A node sends the same few blocks repeatedly."""
 
 _HEALTH_CHECK: Final = "/grpc.health.v1.Health/Check"
 
@@ -45,14 +48,14 @@ NO_HTTP2: Final = "the server does not speak HTTP/2: expected the KV address of 
 
 
 class CachingDecoder(HeaderDecoder):
-    """Decodes equal blocks of headers only once."""
+    """A header decoder that caches decoded blocks."""
 
     def __init__(self) -> None:
         super().__init__()
         self._known: dict[tuple[int, bytes], Headers] = {}
 
     def decode(self, block: bytes) -> Headers:
-        """Return the headers in a block, which callers must not change. Raise `ConnectionFault`."""
+        """Decode a header block, or raise `ConnectionFault`. Callers must not modify the result."""
         before = self.generation
         headers = self._known.get((before, block))
         if headers is None:
@@ -73,43 +76,43 @@ class NodeConnection(ClientConnection):
         super().__init__(scheme, loop)
         self._decoder = CachingDecoder()
         self.heard_seconds = monotonic()
-        """Time at which data arrived last."""
+        """Monotonic time at which data last arrived."""
         self.ready: asyncio.Future[None] = self.loop.create_future()
-        """Done when the node has shown that it speaks HTTP/2, or the connection has ended."""
+        """A future that completes when the HTTP/2 handshake finishes or the connection closes."""
         self.why_lost: OSError | str = "the node has closed the connection"
-        """The reason why the connection has ended, if it has."""
+        """The reason to report once the connection has closed."""
         self._is_retired = False
-        # No call begins before the settings, and an etcd names no limit in them.
+        # No call starts before the server's SETTINGS frame, and etcd sets no stream limit in that frame.
         self._max_streams = MAX_STREAM_ID
         self._etcd_id: int | None = None
-        """The server that has answered the last status request; None before the first."""
+        """The server's `etcd_id` from the last status response; None before the first response."""
         self._authority = ""
         self._health_check: ClientCall | None = None
         self._uploads = Uploads()
         self._pinged_seconds = self.heard_seconds
-        """Time of the ping that went ahead of the uploads."""
+        """Time of the ping that was sent ahead of the uploads."""
         self._unary: dict[ClientCall, float] = {}
-        """The calls with one response, and the extra seconds for their uploads."""
+        """Active unary calls, with the extra seconds allowed for their uploads."""
         self._in_transit: dict[int, tuple[ClientCall, float]] = {}
-        """Those with extra seconds that the node may not have yet, and when they began, by their streams."""
+        """Calls with extra upload time whose arrival is unconfirmed, with their start times, by stream id."""
         self._receipts: dict[ClientCall, ClientCall] = {}
-        """The health checks behind uploads to an etcd."""
+        """Health checks sent after uploads to etcd to confirm their arrival, by call."""
 
     def may_carry(self, method: Method[Any, Any], etcd_id: int) -> bool:
-        """Return whether a request can't reach another server than the one that it is for."""
+        """Return whether the server is verified as `etcd_id`, or `method` needs no verification."""
         return self._etcd_id == etcd_id or not (method.is_etcds and method.names_cluster)
 
     def note_status(self, status: Status, authority: str) -> None:
-        """Learn the server from its status."""
+        """Record the server's identity from its status."""
         self._etcd_id, self._authority = etcd_id_of(status), authority
 
     @property
     def is_open(self) -> bool:
-        """Return whether the node speaks HTTP/2, and will take more requests after others have ended."""
+        """Whether the handshake is complete and the connection accepts new calls, subject to its stream limit."""
         return self._has_settings and not self._is_closing and not self._is_refusing
 
     def begin_call(self, headers: bytes, message: bytes, spare_seconds: float) -> ClientCall:
-        """Begin a call with one response, which `end_call` must end. Raise `StreamEnded`."""
+        """Start a unary call, or raise `StreamEnded`. The caller must release it with `end_call`."""
         if spare_seconds and len(message) >= MIN_UPLOAD_BYTES:
             headers += _FROM_ARRIVAL
         call = ClientCall(self, headers, None)
@@ -123,7 +126,7 @@ class NodeConnection(ClientConnection):
         return call
 
     def _ping_behind(self, call: ClientCall) -> None:
-        """Ask for an answer that proves the arrival of an upload."""
+        """Send a ping or health check after an upload. Its response confirms that the upload has arrived."""
         if call.is_over:
             return
         if not self._etcd_id:
@@ -137,19 +140,19 @@ class NodeConnection(ClientConnection):
         self._note_arrival(int.from_bytes(payload, "big"))
 
     def _note_arrival(self, stream_id: int) -> None:
-        """Replace the extra time for an upload by the time that it took."""
+        """Replace an upload's estimated extra time with its measured duration."""
         if stream_id in self._in_transit:
             call, began_seconds = self._in_transit.pop(stream_id)
             self._unary[call] = monotonic() - began_seconds
             self._uploads.remove(stream_id)
 
     def send_on(self, call: ClientCall, message: bytes, *, has_more: bool) -> float:
-        """Send a message of a call. Return the extra seconds for its upload."""
+        """Send a message on a call. Return the extra seconds allowed for its upload."""
         seconds = 0.0
         if len(message) >= MIN_UPLOAD_BYTES:
             seconds = self._uploads.seconds(len(message))
             if seconds and not self._uploads.seconds():
-                # The answer tells a slow link from a dead node.
+                # The ping response distinguishes a slow link from a dead node.
                 self._pinged_seconds = monotonic()
                 self.ping()
             self._uploads.add(call.stream.id, len(message))
@@ -157,11 +160,11 @@ class NodeConnection(ClientConnection):
         return seconds
 
     def note_reply(self, call: ClientCall) -> None:
-        """Stop counting the uploads of a call that continues after a reply."""
+        """Stop tracking a streaming call's uploads, because a reply has arrived."""
         self._uploads.remove(call.stream.id)
 
     def end_call(self, call: ClientCall) -> None:
-        """Cancel a call unless it is over, and forget it."""
+        """Cancel a call if it is still active, and release its state."""
         self._unary.pop(call, None)
         self._in_transit.pop(call.stream.id, None)
         if call in self._receipts:
@@ -170,10 +173,10 @@ class NodeConnection(ClientConnection):
         call.cancel()
 
     def extension(self, call: ClientCall, end_seconds: float, spare_seconds: float) -> float | CallFailed:
-        """Return the seconds until the next check of a call that was due at `end_seconds`, or else cancel it.
+        """Extend a call that was due at `end_seconds`, and return the seconds until the next check; or fail it.
 
-        A call gets up to `spare_seconds` more: for its upload, and while responses arrive, which its own may follow.
-        The events of a watch don't count, because they may never end.
+        A call gets up to `spare_seconds` more for its upload, and while responses are arriving, because its own may be
+        queued behind them. Watch events don't count, because they may never stop.
         """
         late_seconds = max(monotonic() - end_seconds, 0.0)
         is_unheard = call.stream.id in self._in_transit and not self._has_answered_ping
@@ -188,7 +191,7 @@ class NodeConnection(ClientConnection):
         return call.give_up(STILL_ARRIVING if is_arriving else NO_ANSWER)
 
     def is_arriving(self, call: ClientCall) -> bool:
-        """Return whether a part of a call's next message is here, and data still arrive."""
+        """Return whether a call's next message is partly received and data is still arriving."""
         return bool(call.announced_bytes or self.partial_frame.bytes_of(call.stream.id)) and not self._has_stalled
 
     @property
@@ -203,22 +206,22 @@ class NodeConnection(ClientConnection):
         return self._uploads.seconds() if self._has_answered_ping else 0.0
 
     def ending_error(self) -> OSError:
-        """Return why the connection has ended, as an error."""
+        """Return the reason the connection closed, as an exception."""
         return self.why_lost if isinstance(self.why_lost, OSError) else ConnectionError(self.why_lost)
 
     def retire(self) -> None:
-        """End the connection when its calls have ended. The client starts no more on it."""
+        """Close the connection once its calls have finished. The client must not start new calls on it."""
         self._is_retired = True
         self.cancel_ping()
         self.end_if_retired()
 
     def end_if_retired(self) -> None:
-        """End a retired connection without calls."""
+        """Close the connection if it is retired and has no calls."""
         if self._is_retired and not self.streams and not self._is_closing:
             self.abort()
 
     def ping(self) -> None:
-        """Ask the node for an answer. An etcd gets a health check, as it ends connections that ping it this often."""
+        """Ping the node. For etcd, prefer a health check, because etcd closes connections that ping this often."""
         self.cancel_ping()
         if self._etcd_id and self.has_stream_capacity and not self._is_retired:
             check = self._health_check = self._check_health()
@@ -230,29 +233,29 @@ class NodeConnection(ClientConnection):
         return ClientCall(self, request_headers(self.scheme, self._authority, _HEALTH_CHECK), b"")
 
     def cancel_ping(self) -> None:
-        """End a health check, which would keep a retired connection open."""
+        """Cancel a pending health check, which would keep a retired connection open."""
         if self._health_check is not None:
             self._health_check.cancel()
             self._health_check = None
 
     def ping_after(self, seconds: float, delay: Callable[[], float] | None = None) -> None:
-        """Ping a node after `seconds` of silence. Disconnect it unless it answers in the same time, plus `delay()`."""
+        """Ping after `seconds` without data. Disconnect if there is no response within `seconds` plus `delay()`."""
         self._keepalive = Keepalive(self.loop, seconds, self.ping, self._drop_silent_peer, delay or self._ping_delay)
 
     def data_received(self, data: bytes) -> None:
-        """Note the time, and whether the node speaks HTTP/2."""
+        """Process incoming data and record its arrival time. Complete `ready` once the SETTINGS frame has arrived."""
         self.heard_seconds = monotonic()
         super().data_received(data)
         if self._has_settings and not self.ready.done():
             self.ready.set_result(None)
 
     def fail(self, code: ErrorCode, reason: str) -> None:
-        """End the connection, and send the node the reason."""
+        """Close the connection, and send the reason to the node."""
         self.why_lost = reason if self._has_settings else NO_HTTP2
         super().fail(code, reason)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Keep an error of TLS as the reason."""
+        """Handle the loss of the connection. Record a TLS error as its reason."""
         if isinstance(exc, ssl.SSLError):
             self.why_lost = exc
         super().connection_lost(exc)

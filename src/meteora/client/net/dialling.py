@@ -1,10 +1,10 @@
-"""Connects a socket to a name as other programs do: by getaddrinfo, to all addresses as in RFC 8305.
+"""Socket dialing: resolve a host name with getaddrinfo, and try all its addresses as in RFC 8305.
 
-Both clients connect here, each attempt in a thread of its own. getaddrinfo can take half a minute, and must block
-neither an event loop nor a deadline. The thread ends soon after the name look-up.
+Both clients run each connection attempt in its own thread. getaddrinfo can take 30 seconds, and must not block an event
+loop or overrun a deadline. The thread exits soon after the lookup.
 """
 
-# Python would load this module at the first name look-up. A child that is forked at that moment would wait for ever.
+# Python would import this module on the first name lookup. A child forked during that import would deadlock.
 import encodings.idna  # noqa: F401
 import errno
 import os
@@ -24,20 +24,20 @@ from meteora.http2.dialling import ATTEMPT_DELAY_SECONDS, Address, cause_of, in_
 T = TypeVar("T")
 
 DIAL_SECONDS: Final = 3.0
-"""Seconds for one address to answer. A lost first packet is sent again after one second."""
+"""Connect timeout per address in seconds. TCP retransmits a lost SYN after one second."""
 
 JOIN_SECONDS: Final = 1.0
-"""Seconds that a closed client waits for its threads. Only a name look-up takes longer: nothing can interrupt it."""
+"""Maximum seconds that `close` waits for threads. Only a name lookup takes longer, because it can't be interrupted."""
 
 POLL_SECONDS: Final = 0.002
-"""Seconds between checks during that wait."""
+"""Seconds between checks while `close` waits for threads."""
 
 Selector: Final = getattr(selectors, "PollSelector", selectors.SelectSelector)
-"""Waits for sockets without using a file descriptor itself."""
+"""A selector class that needs no file descriptor of its own."""
 
 
 class NameNotFound(OSError):
-    """The system knows no address for a name."""
+    """A host name could not be resolved."""
 
 
 class _OwnedThread(threading.Thread):
@@ -47,7 +47,7 @@ class _OwnedThread(threading.Thread):
 
 
 def pauses_for_threads(owner: object) -> Iterator[float]:
-    """Yield seconds to pause until the threads of `owner` have ended, for `JOIN_SECONDS` at most."""
+    """Yield sleep intervals until the threads of `owner` have exited, for at most `JOIN_SECONDS`."""
     end_seconds = monotonic() + JOIN_SECONDS
     while not sys.is_finalizing() and monotonic() < end_seconds:
         others = (each for each in threading.enumerate() if each.ident != threading.get_ident())
@@ -57,7 +57,7 @@ def pauses_for_threads(owner: object) -> Iterator[float]:
 
 
 def in_thread(work: Callable[[], T], give_back: Callable[[T], object], owner: object = None) -> Future[T]:
-    """Run `work` in a thread of its own. If the future was cancelled before, `give_back` gets the result."""
+    """Run `work` in a new thread. If the returned future is cancelled, pass the result to `give_back` for cleanup."""
     future: Future[T] = Future()
 
     def run() -> None:
@@ -73,7 +73,7 @@ def in_thread(work: Callable[[], T], give_back: Callable[[T], object], owner: ob
         ensure_threads_start()
         _OwnedThread(run, owner).start()
     except RuntimeError:
-        # Python starts no thread while the program ends.
+        # Python can't start threads during interpreter shutdown.
         run()
     return future
 
@@ -87,9 +87,9 @@ def _settle(settle: Callable[[Any], None], outcome: object) -> bool:
 
 
 def connected_socket(host: str, port: int, is_given_up: Callable[[], bool]) -> socket.socket:
-    """Return a socket that is connected to `host`, and does not block.
+    """Return a non-blocking socket connected to `host`.
 
-    Raises `NameNotFound`, or another `OSError` if no address of the name can be connected to.
+    Raise `NameNotFound` if the name can't be resolved, or another `OSError` if none of its addresses is reachable.
     """
     try:
         found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
@@ -139,7 +139,7 @@ def _begin(family: int, address: Any, attempts: selectors.BaseSelector, failures
 def with_tls(
     context: ssl.SSLContext, sock: socket.socket, server_name: str, is_given_up: Callable[[], bool]
 ) -> ssl.SSLSocket:
-    """Return `sock` with TLS on it, after the handshake. Raises `OSError`, of which `ssl.SSLError` is one."""
+    """Wrap `sock` in TLS and complete the handshake. Raise `OSError`, including `ssl.SSLError`, on failure."""
     tls = context.wrap_socket(sock, server_hostname=server_name, do_handshake_on_connect=False)
     end_seconds = monotonic() + DIAL_SECONDS
     try:

@@ -1,7 +1,7 @@
-"""Reasons why a client can't connect to a node, for users.
+"""Human-readable reasons for connection failures.
 
-Each phrase with a name here belongs to an option of the command line, and the command adds that option to the message.
-Programs have no such options.
+Each named phrase corresponds to a command-line option, which the CLI adds to the message. The phrases omit the options
+because they don't apply to library users.
 """
 
 import ssl
@@ -20,21 +20,21 @@ OWN_CERTIFICATE: Final = "the certificate of this client"
 WANTED_CERTIFICATE: Final = "the other end requires a certificate"
 
 _OF_ANOTHER_HOST: Final = frozenset({62, 64})
-"""OpenSSL's codes for a certificate without the name or the address of the host."""
+"""OpenSSL's codes for a host name or IP address mismatch."""
 
 _NOT_SIGNED: Final = frozenset({18, 19, 20, 21})
 """OpenSSL's codes for a certificate that is self-signed, or signed by an unknown CA."""
 
 
 def why_not_connected(error: BaseException | str) -> str:
-    """Return the reason for an error, or for the node's last message."""
+    """Describe a connection failure, given an exception or a message."""
     if isinstance(error, NameNotFound):
         return f"its name can't be looked up: {error.strerror}"
     return f"can't connect: {_cause(error)}"
 
 
 def is_tls_mistake(error: BaseException | str) -> bool:
-    """Return whether certificates or the use of TLS are wrong, so that another attempt would fail, too."""
+    """Return whether the error is a certificate or TLS mismatch, which a retry would not fix."""
     if isinstance(error, ssl.SSLError):
         return not isinstance(error, ssl.SSLZeroReturnError | ssl.SSLEOFError)
     return str(error) == NO_TLS
