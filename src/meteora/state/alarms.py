@@ -29,7 +29,7 @@ class AlarmChange(NamedTuple):
 def decode_alarm_change(value: bytes) -> AlarmChange:
     """Return the change in a command. Raises `Corruption`."""
     if len(value) != _CHANGE.size or value[-1] > 1:
-        raise Corruption(f"{value.hex()} is not a change of an alarm")
+        raise Corruption(f"{value.hex()} is not a valid alarm change")
     member, is_raised = _CHANGE.unpack(value)
     return AlarmChange(member, bool(is_raised))
 

@@ -116,7 +116,8 @@ class BackupWriter:
             parts += (_RECORD.pack(len(key), len(value)), key, value)
         payload = b"".join(parts)
         ensure(
-            len(payload) <= MAX_RECORDS_BYTES, f"{len(payload)} bytes in one part of a backup, which nobody would read"
+            len(payload) <= MAX_RECORDS_BYTES,
+            f"a backup frame of {len(payload)} bytes exceeds the size that readers accept",
         )
         self.records += len(parts) // 3
         return self._taken(_frame(_RECORDS, payload))
@@ -150,8 +151,8 @@ class BackupReader:
         """How much was read."""
         self._last_key = b""
         self._records = 0
-        if self._read(len(MAGIC), "a file that begins as a backup does") != MAGIC:
-            raise BackupDamaged("it does not begin as a backup of this release does: it is none, or of a newer release")
+        if self._read(len(MAGIC), "the backup file signature") != MAGIC:
+            raise BackupDamaged("its file signature is unknown: it is not a backup, or a newer release wrote it")
         kind, payload = self._frame()
         if kind != _HEADER:
             raise self._damaged("there is no header")
@@ -166,7 +167,7 @@ class BackupReader:
             if kind == _END:
                 break
             if kind != _RECORDS:
-                raise self._damaged(f"a part of kind {kind!r} among the records")
+                raise self._damaged(f"unexpected frame of kind {kind!r} among the records")
             yield from self._records_in(payload)
         self._end(self._decoded(Summary, payload))
 
@@ -174,13 +175,13 @@ class BackupReader:
         offset, end = 0, len(payload)
         while offset < end:
             if offset + _RECORD.size > end:
-                raise self._damaged("a record is cut off")
+                raise self._damaged("a record is truncated")
             key_bytes, value_bytes = _RECORD.unpack_from(payload, offset)
             key_offset = offset + _RECORD.size
             value_offset = key_offset + key_bytes
             offset = value_offset + value_bytes
             if offset > end:
-                raise self._damaged("a record is cut off")
+                raise self._damaged("a record is truncated")
             key = payload[key_offset:value_offset]
             if key <= self._last_key:
                 raise self._damaged("its keys are not in order")
@@ -190,13 +191,13 @@ class BackupReader:
 
     def _end(self, summary: Summary) -> None:
         if summary.records != self._records:
-            raise self._damaged(f"it has {self._records} records and says that it has {summary.records}")
+            raise self._damaged(f"it has {self._records} records, but its summary lists {summary.records}")
         expected = self._digest.digest()
         if self._read(DIGEST_BYTES, "its checksum") != expected:
-            raise BackupDamaged("its checksum does not match: it is damaged")
+            raise BackupDamaged("its checksum does not match: it is corrupt")
         rest = self._file.read(SEALED_BYTES + DIGEST_BYTES)
         if rest and rest != self._seal():
-            raise self._damaged("something comes after its end")
+            raise self._damaged("it has trailing data")
         self.summary = summary
 
     def _seal(self) -> bytes:
@@ -205,13 +206,13 @@ class BackupReader:
         return padding + self._digest.digest()
 
     def _frame(self) -> tuple[bytes, bytes]:
-        head = self._read(_FRAME.size, "the next part")
+        head = self._read(_FRAME.size, "the next frame")
         kind, size_bytes, expected = _FRAME.unpack(head)
         if size_bytes > (MAX_RECORDS_BYTES if kind == _RECORDS else MAX_JSON_BYTES):
-            raise self._damaged(f"a part of {size_bytes} bytes")
-        payload = self._read(size_bytes, "the rest of a part")
+            raise self._damaged(f"a frame of {size_bytes} bytes is too large")
+        payload = self._read(size_bytes, "the rest of a frame")
         if _checksum(kind, payload) != expected:
-            raise self._damaged("the checksum of a part does not match")
+            raise self._damaged("a frame checksum does not match")
         return kind, payload
 
     def _read(self, size_bytes: int, what: str) -> bytes:
@@ -232,7 +233,7 @@ class BackupReader:
             raise self._damaged(f"its {kind.__name__.lower()} can't be read: {error!r}") from error
 
     def _damaged(self, what: str) -> BackupDamaged:
-        return BackupDamaged(f"it is damaged before byte {self.position_bytes}: {what}")
+        return BackupDamaged(f"it is corrupt before byte {self.position_bytes}: {what}")
 
 
 def _frame(kind: bytes, payload: bytes) -> bytes:
@@ -254,7 +255,7 @@ def decode_json(kind: type[T], payload: bytes) -> T:
     annotations = kind.__annotations__
     known = {name: _checked(name, fields[name], annotations[name]) for name in annotations}
     if known.get("format_version", FORMAT_VERSION) != FORMAT_VERSION:
-        raise ValueError(f"format {known['format_version']} is of a newer release")
+        raise ValueError(f"format {known['format_version']} requires a newer release")
     return kind(**known)
 
 

@@ -50,7 +50,7 @@ def check_state(path: Path, tell: Tell) -> FoundState:
     """Tell what is wrong with the state in the directory `path`; what it holds."""
     found = FoundState()
     if not (path / "CURRENT").exists():
-        tell(f"{path}: the state is gone")
+        tell(f"{path}: the state is missing")
         return found
     with salvaged(path, KEY_VALUE, tell) as database:
         if database is None:

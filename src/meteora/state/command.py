@@ -216,5 +216,5 @@ def decode_batch(data: bytes) -> list[Command]:
         what = f"command {len(commands)} of a batch is of kind {kind} with flags {flags}"
         raise Corruption(f"{what}, which this release does not know: it was written by another release") from None
     if offset != end:
-        raise Corruption(f"a batch of commands of {end} bytes ends within command {len(commands) - 1}")
+        raise Corruption(f"a command batch of {end} bytes is truncated in command {len(commands) - 1}")
     return commands

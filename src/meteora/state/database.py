@@ -308,7 +308,7 @@ class StateDatabase:
         Returns None if `abandon` was called before the end. Raises `Corruption`, `DiskFull` or `DiskFailure`. In either
         case the directory is removed, and the database goes on.
         """
-        ensure(self._written_index > 0, "a snapshot of a state that nothing was applied to")
+        ensure(self._written_index > 0, "can't create a snapshot before any entry is applied")
         return await self._abandonable(write_snapshot, self.rocks, directory, self._new_table)
 
     async def build(self, snapshot: Path, manifest: Manifest, target: Path) -> State | None:

@@ -53,7 +53,7 @@ def current_state_path(root: Path) -> Path:
         return root / _FIRST
     path = root / name
     if not _NAMES.fullmatch(name) or not path.is_dir():
-        raise Corruption(f"{path}: this directory, which holds the state of this node, is gone. {CORRUPTION_ADVICE}")
+        raise Corruption(f"{path}: this node's state directory is missing. {CORRUPTION_ADVICE}")
     return path
 
 

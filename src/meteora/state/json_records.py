@@ -14,13 +14,13 @@ def parsed(record: bytes) -> Any:
     try:
         return json.loads(record)
     except RecursionError as error:
-        raise ValueError("it is nested too deep") from error
+        raise ValueError("the JSON is nested too deeply") from error
 
 
 def text(field: Any) -> str:
     """The field, which is text that can be written as UTF-8."""
     if type(field) is not str:
-        raise ValueError(f"{field!r} where text should be")
+        raise ValueError(f"expected a string, got {field!r}")
     field.encode()
     return field
 
@@ -28,12 +28,12 @@ def text(field: Any) -> str:
 def number(field: Any) -> int:
     """The field, which is a number of 64 bits."""
     if type(field) is not int or not 0 <= field <= MAX_NUMBER:
-        raise ValueError(f"{field!r} where a number should be")
+        raise ValueError(f"expected an unsigned 64-bit integer, got {field!r}")
     return field
 
 
 def flag(field: Any) -> bool:
     """The field, which is true or false."""
     if type(field) is not bool:
-        raise ValueError(f"{field!r} where true or false should be")
+        raise ValueError(f"expected true or false, got {field!r}")
     return field

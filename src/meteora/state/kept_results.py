@@ -34,7 +34,7 @@ KEPT_RESULTS: Final = b"t"
 MAX_RESULTS_OF_CLIENT: Final = 1_000
 """With more, the one with the lowest sequence goes. All replicas must agree, so another number is a feature level."""
 
-OTHER_WRITE: Final = "the request id has named another write before: number each write anew"
+OTHER_WRITE: Final = "the request id was already used for a different write: give each write a new sequence number"
 
 MAX_RESULTS: Final = 500_000
 """Results of all clients, for some 80 bytes of memory each. The same goes for it."""
@@ -65,7 +65,7 @@ def result_key(client_id: int, sequence: int) -> bytes:
 def decode_result_key(record_key: bytes) -> tuple[int, int]:
     """Return client id and sequence. Raises `Corruption`."""
     if len(record_key) != _KEY.size:
-        raise Corruption(f"{record_key[:50].hex()} names no result")
+        raise Corruption(f"{record_key[:50].hex()} is not a valid result key")
     _, client_id, sequence = _KEY.unpack(record_key)
     return client_id, sequence
 
@@ -123,14 +123,14 @@ def _decode_effect(revision: int, encoded: bytes) -> Result:
         branches = rest[_COUNTS.size + 4 * count :]
         if max(branches, default=0) <= 1:
             return Effect(revision, tuple(map(bool, branches)), changes, changes_before)
-    raise ValueError("this release does not know its form")
+    raise ValueError("this release does not know its format")
 
 
 def read_result(view: View, _: Revisions, command: Command) -> WriteResult:
     """Return the result of the first application of a command. Raises `OutcomeUnknown` if it is gone."""
     record = view.get(result_key(command.client_id, command.sequence))
     if record is None:
-        raise OutcomeUnknown("the write was applied before, and its result is not kept any more: read the keys")
+        raise OutcomeUnknown("the write was already applied, but its result is no longer stored: read the keys")
     kept = decode_result(record)
     # Another node may have chosen another id for a lease, or a longer time.
     if command.kind is not CommandKind.GRANT_LEASE and kept.checksum != crc32(command.value):

@@ -293,8 +293,8 @@ class StateMachine:
         for index, entry in enumerate(entries, self.applied_index + 1):
             if entry.index != index or entry.term < term or entry.kind is not kind:
                 raise InvariantViolation(
-                    f"{entry.kind.name} entry {entry.index}@{entry.term} to be applied where {kind.name} entry {index} "
-                    f"of term {term} or later is due"
+                    f"can't apply {entry.kind.name} entry {entry.index}@{entry.term}: expected {kind.name} entry "
+                    f"{index} of term {term} or later"
                 )
             term = entry.term
 
@@ -389,7 +389,7 @@ class StateMachine:
     def _mark_time(self, value: bytes, batch: Batch) -> None:
         revisions = self._store.revisions
         if revisions is None:
-            raise Corruption("the time of a revision, in a state without revisions")
+            raise Corruption("can't record the time of a revision in a state without revisions")
         _add_records(batch, self.timeline.add(decode_clocks(value), revisions, self.history_size.recorded_bytes))
 
     def _raise_level(self, value: bytes, batch: Batch) -> None:

@@ -41,12 +41,12 @@ _OF_REVISIONS: Final[Mapping[CommandKind, Callable[[bytes], object]]] = {
 def refusal_of(batch: bytes, level: int) -> str:
     """Why a batch of commands of another member must not be appended at this feature level; empty if it may be."""
     if len(batch) > MAX_PROPOSAL_BYTES:
-        return f"a batch of {len(batch)} bytes, and the longest write has {MAX_PROPOSAL_BYTES}"
+        return f"a batch of {len(batch)} bytes exceeds the limit of {MAX_PROPOSAL_BYTES}"
     try:
         commands = decode_batch(batch)
         for command in commands:
             if command.keeps_result and level < LEVEL_OF_REVISIONS:
-                raise Corruption(f"a command whose result is to be kept, at feature level {level}")
+                raise Corruption(f"storing a command's result is not supported at feature level {level}")
             # These are applied whatever is in them.
             if command[0] is not CommandKind.PUT and command[0] is not CommandKind.DELETE:
                 _ensure_applicable(command, level)
@@ -71,16 +71,16 @@ def _ensure_applicable(command: Command, level: int) -> None:
     # Ignored parts, which are unknown or repeated, may be nested so deep that they can be read here, but not where the
     # stack is deeper.
     if Change.decode(command.value).encode() != command.value:
-        raise Corruption("a change of users has more in it than is taken, or no member writes it so")
+        raise Corruption("an authentication change has extra fields or is not canonically encoded")
 
 
 def _ensure_transaction(transaction: Transaction, kind: CommandKind, level: int) -> None:
     """Raises `Corruption`."""
     if kind is CommandKind.TRANSACTION and Reach(transaction).ranges:
-        raise Corruption("a transaction over ranges that does not say so")
+        raise Corruption("a transaction with ranges is not marked as a range transaction")
     if level < LEVEL_OF_COUNTS and Reach(transaction).has_counts:
-        raise Corruption(f"a compare of a count at feature level {level}")
+        raise Corruption(f"a count compare is not supported at feature level {level}")
     if level < LEVEL_OF_UNDO and Reach(transaction).has_last_changes:
-        raise Corruption(f"a compare of a last change at feature level {level}")
+        raise Corruption(f"a last-change compare is not supported at feature level {level}")
     if may_change_twice(transaction):
         raise Corruption("a transaction that changes a key twice")

@@ -147,7 +147,7 @@ def viewed(database: Rocks) -> Iterator[tuple[View, Revisions]]:
         if revisions is None:
             raise ChangeRefused(
                 f"the keys of this node have no revisions: all members must run {since(LEVEL_OF_REVISIONS)}, and this "
-                "one must have caught up"
+                "node must have caught up"
             )
         yield view if view.get(UNCONVERTED_KEY) is None else UnconvertedView(view), revisions
     finally:

@@ -109,7 +109,7 @@ class Session:
 def decode_session(record: bytes) -> Session:
     """The session in a record. Raises `Corruption`."""
     if len(record) < _SESSION.size or record[0] != SESSION_VERSION:
-        raise Corruption(f"{record.hex()} is not a session of this release")
+        raise Corruption(f"{record.hex()} is not a session record that this release can read")
     _, known_from, done_through, born_at, last_use = _SESSION.unpack_from(record)
     return Session(known_from, done_through, born_at, last_use, int.from_bytes(record[_SESSION.size :], "big"))
 

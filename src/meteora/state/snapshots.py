@@ -82,7 +82,7 @@ def _fill(throttle: Throttle, database: Rocks, snapshot: Path, manifest: Manifes
             database.ingest(table_path(snapshot, number))
         state = load_state(target, database)
     except Corruption as error:
-        raise SnapshotDamaged(f"no state can be made of it: {without_advice(error)}") from error
+        raise SnapshotDamaged(f"can't build a state from the snapshot: {without_advice(error)}") from error
     if (state.index, state.term, state.membership) != (manifest.index, manifest.term, manifest.membership):
         raise SnapshotDamaged(
             f"a snapshot at {manifest.index}@{manifest.term} holds the state at {state.index}@{state.term}"

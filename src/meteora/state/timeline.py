@@ -67,14 +67,14 @@ class Mark(NamedTuple):
 def decode_clocks(record: bytes) -> Clocks:
     """Return the clocks in a command or a record. Raises `Corruption`."""
     if len(record) != _CLOCKS.size:
-        raise Corruption(f"{record.hex()} is not a reading of the clocks")
+        raise Corruption(f"{record.hex()} is not a valid clock reading")
     return Clocks(*_CLOCKS.unpack(record))
 
 
 def decode_mark(key: bytes, record: bytes) -> Mark:
     """Return the mark in a record. Raises `Corruption`."""
     if len(key) != len(MARKS) + _REVISION_BYTES or len(record) != _MARK.size - _REVISION_BYTES:
-        raise Corruption(f"{record.hex()} is not the time of a revision")
+        raise Corruption(f"{record.hex()} is not a valid revision timestamp")
     return Mark(*_MARK.unpack(key[len(MARKS) :] + record))
 
 

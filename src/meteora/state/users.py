@@ -143,7 +143,7 @@ class Change(NamedTuple):
                 bytes.fromhex(fields["secret"]),
             )
         except (KeyError, TypeError, ValueError, AttributeError) as error:
-            raise Corruption(f"a change of users can't be read: {error!r}") from error
+            raise Corruption(f"an authentication change can't be read: {error!r}") from error
 
 
 class Users:
@@ -241,7 +241,7 @@ def take_record(users: Users, key: bytes, record: bytes) -> None:
         else:
             raise Corruption("no release writes this key")
     except (KeyError, TypeError, ValueError, AttributeError) as error:
-        raise Corruption(f"a record of users or roles can't be read: {error!r}") from error
+        raise Corruption(f"an authentication record can't be read: {error!r}") from error
 
 
 def unknown_to_etcd(users: Mapping[str, User]) -> list[str]:
@@ -275,7 +275,7 @@ def _record(content: Any) -> bytes:
 
 def _checked(fields: dict[str, Any]) -> dict[str, Any]:
     if fields["version"] != USERS_VERSION:
-        raise ValueError(f"version {fields['version']} is of another release")
+        raise ValueError(f"version {fields['version']} was written by another release")
     return fields
 
 
@@ -315,5 +315,5 @@ def _decode_token(fields: list[Any]) -> Token:
 
 def _items(fields: Any) -> list[Any]:
     if type(fields) is not list:
-        raise ValueError(f"{fields!r} where a list should be")
+        raise ValueError(f"expected a list, got {fields!r}")
     return fields

@@ -260,7 +260,7 @@ class Keyspace:
                 self._batch.delete_range(record_keys[0], record_keys[-1] + b"\x00")
             for mark, record_key, record in zip(page, record_keys, found, strict=True):
                 if record is None:
-                    raise Corruption(f"a key that hangs on lease {lease} is not there")
+                    raise Corruption(f"a key attached to lease {lease} is missing")
                 if not is_at_once:
                     self._batch.delete(mark)
                 self._record_deletion(record_key[1:], record)

@@ -42,8 +42,11 @@ class CopiedKeys(NamedTuple):
         """Return why no store can have such keys; empty if one can."""
         for each in self.pairs:
             if not each.key or each.version < 1 or not 1 <= each.create_revision <= each.mod_revision <= self.revision:
-                return f"no store has {each.key[:50]!r} like that at revision {self.revision}"
-        return "" if self.revision > 0 else "a store has a revision above 0"
+                return (
+                    f"key {each.key[:50]!r} is empty, or its version or revisions are invalid at revision "
+                    f"{self.revision}"
+                )
+        return "" if self.revision > 0 else "the store's revision must be above 0"
 
     def encode(self) -> bytes:
         """Return the command's value."""
@@ -65,7 +68,7 @@ class CopiedRevisions(NamedTuple):
         for compares, changes, others in self.transactions:
             are_plain = all(isinstance(each, Put) or (isinstance(each, Delete) and not each.end) for each in changes)
             if compares or others or not are_plain or may_change_twice(Transaction((), changes, ())):
-                return "a revision changes single keys, each of them once"
+                return "a revision must change only single keys, each at most once"
         return ""
 
     def encode(self) -> bytes:
@@ -94,7 +97,7 @@ def _pairs(value: bytes) -> Iterator[CopiedPair]:
         key_end = offset + _PAIR.size + key_bytes
         end = key_end + value_bytes
         if end > len(value):
-            raise struct.error("they end too early")
+            raise struct.error("the data is truncated")
         key = value[offset + _PAIR.size : key_end]
         yield CopiedPair(key, value[key_end:end], mod_revision, create_revision, version, lease)
         offset = end

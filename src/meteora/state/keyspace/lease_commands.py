@@ -33,10 +33,10 @@ class Grant(NamedTuple):
 def decode_grant(value: bytes) -> Grant:
     """Return the lease that a command begins. Raises `Corruption`."""
     if len(value) != _TIMES.size:
-        raise Corruption(f"{value[:50].hex()} grants no lease")
+        raise Corruption(f"{value[:50].hex()} is not a valid lease grant")
     grant = Grant(*_TIMES.unpack(value))
     if not grant.lease or not 1 <= grant.ttl_seconds <= MAX_TTL_SECONDS:
-        raise Corruption(f"lease {grant.lease} of {grant.ttl_seconds} s can't be")
+        raise Corruption(f"invalid lease grant: id {grant.lease}, TTL {grant.ttl_seconds} s")
     return grant
 
 
@@ -48,7 +48,7 @@ def encode_revocation(lease: int) -> bytes:
 def decode_revocation(value: bytes) -> int:
     """Return the lease that a command ends. Raises `Corruption`."""
     if len(value) != _LEASE.size:
-        raise Corruption(f"{value[:50].hex()} revokes no lease")
+        raise Corruption(f"{value[:50].hex()} is not a valid lease revocation")
     lease: int = _LEASE.unpack(value)[0]
     return lease
 
@@ -78,5 +78,5 @@ def decode_decision(value: bytes) -> Decision:
     """Return what a leader decides. Raises `Corruption`."""
     body = value[_TERM.size :]
     if len(value) < _TERM.size or len(body) % _GRANTED.size:
-        raise Corruption(f"{value[:50].hex()} decides nothing about leases")
+        raise Corruption(f"{value[:50].hex()} is not a valid lease expiry or TTL checkpoint")
     return Decision(_TERM.unpack_from(value)[0], tuple(Granted(*each) for each in _GRANTED.iter_unpack(body)))

@@ -22,7 +22,7 @@ def values_of(records: Records, keys: Sequence[bytes]) -> list[bytes | None]:
         # A key was changed since, and its history removed.
         before, missing = missing, {each for each, value in zip(large.values(), found, strict=True) if value is None}
         if before & missing:
-            raise Corruption("a long value that the latest version of a key names is not there")
+            raise Corruption("the large value of a key's latest version is missing")
     for position, value in zip(large, found, strict=True):
         values[position] = value
     return values

@@ -55,7 +55,7 @@ class Listing(NamedTuple):
 def ensure_readable(revision: int, revisions: Revisions) -> None:
     """Raise `HistoryGone` or `InvalidRequest` unless the keys can be read at a revision."""
     if revision > revisions.latest:
-        raise InvalidRequest(f"there is no revision {revision} yet: the latest is {revisions.latest}")
+        raise InvalidRequest(f"revision {revision} does not exist yet: the latest is {revisions.latest}")
     if revision < revisions.compacted:
         raise HistoryGone(
             f"revision {revision} is compacted, and the oldest one is {revisions.compacted}. {HISTORY_ADVICE}"

@@ -44,7 +44,7 @@ BRIEF_STEPS: Final = 2_000
 SHARING_READS: Final = 256
 """Long reads at the head of their line that may share one answer."""
 
-ABANDONED: Final = "the node stops, or its state is being replaced: try again, or ask another one"
+ABANDONED: Final = "the node is shutting down, or its state is being replaced: retry, or use another node"
 
 T = TypeVar("T")
 

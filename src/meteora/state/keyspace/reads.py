@@ -213,7 +213,7 @@ class Reading:
             size_bytes -= KEY_BYTES + len(rank) + len(key) + len(record)
         # With less than half left, the next cut would come too soon.
         if size_bytes > MAX_SORTED_BYTES // (2 if self.has_more else 1):
-            raise TooCostly(f"a range sorts or filters at most {MAX_SORTED_BYTES} bytes: set a lower limit")
+            raise TooCostly(f"a range request can sort or filter at most {MAX_SORTED_BYTES} bytes: set a lower limit")
         return size_bytes
 
     def _cut(self, kept: list[_Ranked]) -> list[_Ranked]:
@@ -521,7 +521,7 @@ def version_at(
 
 
 def _missing(revision: int) -> Corruption:
-    return Corruption(f"revision {revision} has no change of a key that names it")
+    return Corruption(f"a key refers to a change at revision {revision} that is missing from the history")
 
 
 def _within(page: list[Found], at: int, lowest: int, highest: int) -> list[Found]:
@@ -552,5 +552,5 @@ def values_of_page(view: View, page: list[Found]) -> list[bytes]:
 
 def _long_value(value: bytes | None, record: bytes) -> bytes:
     if value is None:
-        raise Corruption(f"the value that revision {revision_of(record)} gave to a key is not there")
+        raise Corruption(f"a value written at revision {revision_of(record)} is missing")
     return value

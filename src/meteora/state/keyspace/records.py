@@ -181,12 +181,12 @@ def decode_version(record: bytes) -> Version:
     try:
         length, mod_revision, create_revision, version, skip = _unpack_header(record)
     except struct.error as error:
-        raise Corruption(f"{record[:50].hex()} is not a version of a key") from error
+        raise Corruption(f"{record[:50].hex()} is not a valid version record") from error
     if length == HEADER_BYTES:
         return _new(Version, (mod_revision, create_revision, version, skip, 0, 0))
     header_bytes = length if length & 1 else length - _APART_BYTES
     if len(record) < length or header_bytes not in {HEADER_BYTES, LEASED_HEADER_BYTES}:
-        raise Corruption(f"{record[:50].hex()} is not a version of a key")
+        raise Corruption(f"{record[:50].hex()} is not a valid version record")
     lease = _LEASE.unpack_from(record, HEADER_BYTES)[0] if header_bytes == LEASED_HEADER_BYTES else 0
     apart_bytes = int.from_bytes(record[header_bytes:length])
     return _new(Version, (mod_revision, create_revision, version, skip, lease, apart_bytes))
@@ -222,7 +222,7 @@ def lease_key(lease: int) -> bytes:
 def decode_lease_key(record_key: bytes) -> int:
     """The id of the lease in a record's key. Raises `Corruption`."""
     if len(record_key) != 1 + _LEASE.size:
-        raise Corruption(f"{record_key[:50].hex()} names no lease")
+        raise Corruption(f"{record_key[:50].hex()} is not a valid lease record key")
     lease: int = _LEASE.unpack_from(record_key, 1)[0]
     return lease
 
@@ -241,7 +241,7 @@ def attached_range(lease: int) -> tuple[bytes, bytes]:
 def decode_attached(record_key: bytes) -> bytes:
     """The key that hangs on a lease. Raises `Corruption`."""
     if len(record_key) <= 1 + _LEASE.size:
-        raise Corruption(f"{record_key[:50].hex()} names no key on a lease")
+        raise Corruption(f"{record_key[:50].hex()} is not a valid lease attachment key")
     return record_key[1 + _LEASE.size :]
 
 
@@ -305,7 +305,7 @@ def garbage_key(revision: int, key: bytes) -> bytes:
 def decode_garbage_key(record_key: bytes) -> bytes:
     """The key whose large value was replaced or deleted. Raises `Corruption`."""
     if len(record_key) <= 1 + _REVISION.size:
-        raise Corruption(f"{record_key[:50].hex()} names no key of a large value")
+        raise Corruption(f"{record_key[:50].hex()} is not a valid record key for a large value")
     return record_key[1 + _REVISION.size :]
 
 
@@ -346,7 +346,7 @@ def decode_deleted(record_key: bytes) -> tuple[bytes, int]:
     """The key and the revision in a mark. Raises `Corruption`."""
     body, revision = record_key[1 : -_REVISION.size], record_key[-_REVISION.size :]
     if not body.endswith(b"\x00\x00") or len(revision) != _REVISION.size:
-        raise Corruption(f"{record_key[:50].hex()} does not mark a deletion")
+        raise Corruption(f"{record_key[:50].hex()} is not a valid deletion marker")
     return body[:-2].replace(b"\x00\xff", b"\x00"), _REVISION.unpack(revision)[0]
 
 
@@ -366,7 +366,7 @@ def encode_number(number: int) -> bytes:
 def decode_number(record: bytes) -> int:
     """Return the number of a change in its revision. Raises `Corruption`."""
     if len(record) != _COUNT.size:
-        raise Corruption(f"{record[:50].hex()} is no number of a change")
+        raise Corruption(f"{record[:50].hex()} is not a valid change number")
     number: int = _COUNT.unpack(record)[0]
     return number
 
@@ -379,7 +379,7 @@ def changes_key(revision: int, number: int) -> bytes:
 def decode_changes_key(record_key: bytes) -> tuple[int, int]:
     """The revision and the number in a key of changes. Raises `Corruption`."""
     if len(record_key) != 1 + _POSITION.size:
-        raise Corruption(f"{record_key[:50].hex()} is no key of a record of changes")
+        raise Corruption(f"{record_key[:50].hex()} is not a valid change record key")
     revision, number = _POSITION.unpack_from(record_key, 1)
     return revision, number
 
@@ -462,4 +462,4 @@ def _lengths(record: bytes) -> tuple[int, ...]:
             lengths = struct.unpack_from(f">{count}I", record, _CHANGES.size)
             if begin + sum(lengths) == len(record):
                 return lengths
-    raise Corruption(f"{record[:50].hex()} is no record of changes that this release knows")
+    raise Corruption(f"{record[:50].hex()} is not a change record that this release can read")

@@ -221,7 +221,7 @@ class KeyspaceStore:
             if kind is CommandKind.TRANSACTION or kind is CommandKind.RANGE_TRANSACTION:
                 reach.add(transaction_in(command))
                 if len(reach.ranges) > ranges and kind is CommandKind.TRANSACTION:
-                    raise Corruption("a transaction over ranges is not alone in its entry")
+                    raise Corruption("a transaction with ranges is not marked as a range transaction")
             elif kind is plain or kind is CommandKind.DELETE:
                 keys.append(command.key)
             elif kind is CommandKind.COPY_KEYS:
@@ -274,7 +274,7 @@ class KeyspaceStore:
                     else:
                         keyspace.leases.record_remaining(lease, remaining_seconds)
             case _:
-                raise Corruption(f"{command.kind.name} is no command of the keyspace")
+                raise Corruption(f"{command.kind.name} is not a keyspace command")
         return None
 
     def _copy_keys(self, copied: CopiedKeys) -> Refusal | None:

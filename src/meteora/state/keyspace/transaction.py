@@ -290,7 +290,7 @@ def decode(data: bytes) -> Transaction:
     except (struct.error, ValueError) as error:
         raise Corruption(f"a transaction can't be read: {error}") from error
     if reader.offset != len(data):
-        raise Corruption(f"a transaction of {len(data)} bytes ends at {reader.offset}")
+        raise Corruption(f"a transaction of {len(data)} bytes has trailing data at byte {reader.offset}")
     return transaction
 
 
@@ -303,10 +303,10 @@ class _Reader:
 
     def transaction(self, depth: int) -> Transaction:
         if depth > MAX_DEPTH:
-            raise ValueError(f"more than {MAX_DEPTH} transactions are within one another")
+            raise ValueError(f"it is nested more than {MAX_DEPTH} levels deep")
         counts = self._fields(_COUNTS)
         if sum(counts) > len(self._data):
-            raise ValueError("it has more parts than bytes")
+            raise ValueError("it declares more compares and operations than it has bytes")
         compares = tuple([self._compare() for _ in range(counts[0])])
         success = tuple([self._operation(depth) for _ in range(counts[1])])
         failure = tuple([self._operation(depth) for _ in range(counts[2])])
@@ -315,12 +315,12 @@ class _Reader:
     def _compare(self) -> Compare:
         target, relation, key_bytes, end_bytes, value_bytes, number = self._fields(_COMPARE)
         if target >= len(_TARGETS) or relation >= len(_RELATIONS):
-            raise ValueError(f"this release knows no compare of target {target} by relation {relation}")
+            raise ValueError(f"this release does not support compare target {target} with operator {relation}")
         key, end, value = self._bytes(key_bytes), self._bytes(end_bytes), self._bytes(value_bytes)
         if _TARGETS[target] is Target.COUNT and not end:
-            raise ValueError("a count has no range")
+            raise ValueError("a count compare requires a range")
         if _TARGETS[target] is Target.LAST_CHANGE and end:
-            raise ValueError("a compare of the last change has a range")
+            raise ValueError("a last-change compare must not have a range")
         return _new(Compare, (_TARGETS[target], _RELATIONS[relation], key, end, number, value))
 
     def _operation(self, depth: int) -> Operation:
@@ -328,7 +328,7 @@ class _Reader:
         if kind == _PUT_KIND:
             _, flags, lease, key_bytes, value_bytes = self._fields(_PUT)
             if flags & ~(_KEEPS_VALUE | _KEEPS_LEASE):
-                raise ValueError(f"a put has the flags {flags}")
+                raise ValueError(f"a put has unknown flags {flags}")
             key, value = self._bytes(key_bytes), self._bytes(value_bytes)
             return _new(Put, (key, value, lease, flags & _KEEPS_VALUE != 0, flags & _KEEPS_LEASE != 0, False))
         if kind == _DELETE_KIND:
@@ -339,7 +339,7 @@ class _Reader:
         if kind == _TRANSACTION_KIND:
             self.offset += 1
             return self.transaction(depth + 1)
-        raise ValueError(f"this release knows no operation {kind}")
+        raise ValueError(f"this release does not support operation {kind}")
 
     def _fields(self, form: struct.Struct) -> tuple[int, ...]:
         fields = form.unpack_from(self._data, self.offset)
@@ -349,5 +349,5 @@ class _Reader:
     def _bytes(self, count: int) -> bytes:
         start, self.offset = self.offset, self.offset + count
         if self.offset > len(self._data):
-            raise ValueError("it ends too early")
+            raise ValueError("it is truncated")
         return self._data[start : self.offset]

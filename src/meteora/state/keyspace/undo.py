@@ -127,8 +127,8 @@ def ensure_small(keys: int, size_bytes: int, to_revision: int) -> None:
     """Raise `TooCostly` if a plan exceeds `MAX_KEYS` or `MAX_BYTES`."""
     if keys > MAX_KEYS or size_bytes > MAX_BYTES:
         raise TooCostly(
-            f"an undo has at most {MAX_KEYS:,} keys and {MAX_BYTES >> 20} MiB: undo one longer prefix at a time, or "
-            f"import the lines of `meteora export --revision {to_revision} --prefix PREFIX`"
+            f"an undo is limited to {MAX_KEYS:,} keys and {MAX_BYTES >> 20} MiB: undo one longer prefix at a time, or "
+            f"import the output of `meteora export --revision {to_revision} --prefix PREFIX`"
         )
 
 

@@ -100,7 +100,7 @@ class LatestVersions:
         if value is None:
             (value,) = self.records.get_many([record_key])
         if value is None:
-            raise Corruption(f"the value that revision {revision_of(record)} gave to a key is not there")
+            raise Corruption(f"a value written at revision {revision_of(record)} is missing")
         return value
 
     def end_batch(self) -> None:
