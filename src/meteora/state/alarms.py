@@ -1,6 +1,6 @@
-"""Alarms that programs raise by etcd's API: while there is one, puts are refused.
+"""Alarms that clients raise through etcd's API. Puts are rejected while an alarm is active.
 
-They are apart from the alarms that nodes raise about their own disks, which nobody else can end.
+These are separate from the disk space alarms, which only the affected node can raise and clear.
 """
 
 import struct
@@ -15,10 +15,10 @@ _MEMBER: Final = struct.Struct(">Q")
 
 
 class AlarmChange(NamedTuple):
-    """The begin or the end of an alarm."""
+    """A request to raise or clear an alarm."""
 
     member: int
-    """The node that it names; 0: none."""
+    """Id of the member that the alarm is about, or 0 for none."""
     is_raised: bool
 
     def encode(self) -> bytes:
@@ -40,7 +40,7 @@ def encode_alarms(members: frozenset[int]) -> bytes:
 
 
 def decode_alarms(record: bytes | None) -> frozenset[int]:
-    """Return the members in such a record. Raises `Corruption`."""
+    """Return the member ids in an `ALARMS_KEY` record. Raises `Corruption`."""
     if record is None:
         return frozenset()
     if len(record) % _MEMBER.size:

@@ -1,21 +1,21 @@
-"""The backup file: all records of a state at one index, in a form that can be checked without a database.
+"""The backup file format: all state records at one index, verifiable without a database.
 
     magic       17 bytes
-    frames      one header, then records, then one end; each is its kind (one byte), the length of its payload and the
-                CRC-32 of all three (big-endian, 4 bytes each), and the payload
-    digest      SHA-256 of everything before it
+    frames      a header frame, record frames, then an end frame. Each has its kind (1 byte), its payload length and
+                the CRC-32 of kind, length and payload (big-endian, 4 bytes each), then the payload
+    digest      SHA-256 of all preceding bytes
 
-Nothing comes after, but for the seal that etcd's clients expect of a snapshot: zeros up to a multiple of 512 bytes, and
-the SHA-256 of everything before that.
+Only the seal that etcd clients expect on a snapshot may follow: zero padding to a multiple of 512 bytes, then the
+SHA-256 of all preceding bytes.
 
-The payloads of the header and the end are JSON objects, in which fields that are not known mean nothing. That of a
-frame of records is any number of records back to back: the lengths of key and value (big-endian, 4 bytes each), key,
-value. The keys are those of the `kv/` database, ascending, each once: whatever a release keeps there is in its backups.
+The header and end payloads are JSON objects, and unknown fields are ignored. A record frame holds any number of
+consecutive records: key length and value length (big-endian, 4 bytes each), key, value. The keys are the raw keys of
+the `kv/` database, unique and ascending, so a backup includes everything that a release stores there.
 
-The CRCs tell where a file is damaged, and that nothing is parsed before it is known to be what was written; the digest
-tells that the whole is. Both are against chance, not against forgers: who can write a backup can write any.
+The CRCs locate corruption and verify each frame before it is parsed. The digest verifies the whole file. Both detect
+accidental corruption only, not tampering.
 
-Rule: a reader needs no more memory than one frame takes, whatever the file says.
+Rule: a reader needs memory for only one frame, regardless of the file's content.
 """
 
 import hashlib
@@ -37,20 +37,20 @@ FORMAT_VERSION: Final = 1
 MAGIC: Final = b"meteora-backup-1\n"
 
 MAX_RECORDS_BYTES: Final = 64 << 20
-"""The payload of a frame of records: one page, and the record that fills it, of 32 MiB at most."""
+"""Maximum payload bytes of a record frame: enough for one page plus a final record of up to 32 MiB."""
 
 MAX_JSON_BYTES: Final = 64 << 10
-"""Those of the header and the end."""
+"""Maximum payload bytes of the header and end frames."""
 
 MAX_NUMBER: Final = 1 << 62
-"""Of an index, a term or a count: what is above was never reached by counting."""
+"""Maximum valid index, term or record count. No real counter gets this high."""
 
 MAX_NODE_ID: Final = (1 << 64) - 1
 
 DIGEST_BYTES: Final = hashlib.sha256().digest_size
 
 SEALED_BYTES: Final = 512
-"""A sealed file has a multiple of it before its last digest."""
+"""Alignment in bytes of the final digest in a sealed file."""
 
 _HEADER: Final = b"H"
 _RECORDS: Final = b"R"
@@ -65,15 +65,15 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Header:
-    """Where a backup comes from; for people, but for the version."""
+    """The origin of a backup, and its format version."""
 
     cluster_id: str
-    """In hexadecimal."""
+    """The cluster id in hexadecimal."""
     node_id: int
-    """Which node wrote it."""
+    """Id of the node that wrote the backup."""
     release: str
     created_at: str
-    """UTC, as ISO 8601 has it."""
+    """Creation time in UTC, in ISO 8601 format."""
     format_version: int = FORMAT_VERSION
 
     def __str__(self) -> str:
@@ -88,29 +88,29 @@ def new_header(cluster_id: int, node_id: int) -> Header:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Summary:
-    """The content of a backup, known at its end."""
+    """The position and size of a backup, stored in its end frame."""
 
     index: int
-    """It is the state after this entry was applied."""
+    """Index of the last applied entry."""
     term: int
-    """Of that entry."""
+    """Term of the last applied entry."""
     records: int
 
 
 class BackupWriter:
-    """Makes the bytes of one backup file, piece by piece."""
+    """An incremental encoder for one backup file."""
 
     def __init__(self) -> None:
         self._digest = hashlib.sha256()
         self.records = 0
-        """Written so far."""
+        """Number of records written so far."""
 
     def begin(self, header: Header) -> bytes:
-        """The first piece."""
+        """Return the magic and the header frame."""
         return self._taken(MAGIC + _frame(_HEADER, encode_json(header)))
 
     def add(self, pairs: Iterable[Pair]) -> bytes:
-        """The piece for these records, which come after those before. Together they are at most `MAX_RECORDS_BYTES`."""
+        """Return a frame with the next records in key order, which must fit in `MAX_RECORDS_BYTES`."""
         parts: list[bytes] = []
         for key, value in pairs:
             parts += (_RECORD.pack(len(key), len(value)), key, value)
@@ -123,7 +123,7 @@ class BackupWriter:
         return self._taken(_frame(_RECORDS, payload))
 
     def end(self, index: int, term: int) -> bytes:
-        """The last piece."""
+        """Return the end frame and the digest."""
         summary = Summary(index=index, term=term, records=self.records)
         end = self._taken(_frame(_END, encode_json(summary)))
         return end + self._digest.digest()
@@ -134,21 +134,21 @@ class BackupWriter:
 
 
 def padding_of(size_bytes: int) -> bytes:
-    """Return the zeros that the seal of a file of this size begins with."""
+    """Return the zero padding that starts the seal of a file of this size."""
     return bytes(-size_bytes % SEALED_BYTES)
 
 
 class BackupReader:
-    """Reads one backup file from a stream, from where that is.
+    """A reader for one backup file, starting at the stream's current position.
 
-    Every method raises `BackupDamaged` if the file is none, damaged or cut off, or can't be read.
+    Every method raises `BackupDamaged` if the file is not a backup, or is corrupt, truncated or unreadable.
     """
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
         self._digest = hashlib.sha256()
         self.position_bytes = 0
-        """How much was read."""
+        """Bytes read so far."""
         self._last_key = b""
         self._records = 0
         if self._read(len(MAGIC), "the backup file signature") != MAGIC:
@@ -158,10 +158,10 @@ class BackupReader:
             raise self._damaged("there is no header")
         self.header = self._decoded(Header, payload)
         self.summary: Summary | None = None
-        """Set once all records were read, and the whole of the file is known to be as it was written."""
+        """The summary. None until all records have been read and the whole file is verified."""
 
     def records(self) -> Iterator[Pair]:
-        """All records, in their order. Only when it has ended by itself is any of them to be believed."""
+        """Yield all records in key order. Do not trust any of them until the iteration finishes without an error."""
         while True:
             kind, payload = self._frame()
             if kind == _END:
@@ -250,7 +250,7 @@ def encode_json(fields: Header | Summary) -> bytes:
 
 
 def decode_json(kind: type[T], payload: bytes) -> T:
-    """The header or the summary in a payload. Raises `ValueError` and its like if there is none."""
+    """Decode a header or a summary. Raises `ValueError` or a similar error if the payload is invalid."""
     fields: dict[str, Any] = json.loads(payload)
     annotations = kind.__annotations__
     known = {name: _checked(name, fields[name], annotations[name]) for name in annotations}

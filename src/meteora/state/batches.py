@@ -1,26 +1,26 @@
-"""The batches that a node has encoded itself: it applies their commands without decoding them."""
+"""A cache of the batches that this node encoded, so that it can apply them without decoding."""
 
 from typing import Final
 
 from meteora.state.command import Command, decode_batch, encode_batch, with_transactions
 
 CACHED_BATCHES: Final = 16
-"""Batches that are not applied yet. Some never are: another leader has replaced their entries."""
+"""Maximum number of cached batches. Some are never applied, because a new leader overwrites their entries."""
 
 
 MAX_CACHED_BYTES: Final = 1 << 20
-"""Bytes of one of them. A longer one has long values, and takes little time to decode."""
+"""Maximum bytes of a cached batch. A larger batch has large values and is cheap to decode."""
 
 
 class Batches:
-    """Encodes and decodes batches of commands."""
+    """A caching encoder and decoder for command batches."""
 
     def __init__(self) -> None:
         self._known: dict[int, tuple[bytes, list[Command]]] = {}
-        """By the identity of the data, which no other object gets as long as the data is here."""
+        """Batches by `id(data)`. Holding a reference to the data prevents reuse of its id."""
 
     def encode(self, commands: list[Command]) -> bytes:
-        """As `encode_batch`. The caller must not change the list any more."""
+        """Encode like `encode_batch` and cache the commands. The caller must not modify the list afterwards."""
         data = encode_batch(commands)
         if len(data) <= MAX_CACHED_BYTES:
             self._known[id(data)] = data, commands
@@ -29,6 +29,6 @@ class Batches:
         return data
 
     def decode(self, data: bytes) -> list[Command]:
-        """As `decode_batch`, with the transactions of the commands."""
+        """Decode like `decode_batch` followed by `with_transactions`, unless the batch is cached."""
         known = self._known.pop(id(data), None)
         return with_transactions(decode_batch(data)) if known is None else known[1]

@@ -1,7 +1,6 @@
-"""Checks the state of a stopped node: every table of it, and every record that has a form.
+"""Integrity check for the state of a stopped node: every table and every structured record.
 
-Values are whatever users put there: a table's own checksums are all that can be said of them. Goes on after what is
-wrong, and writes nothing.
+User values are opaque, so only the table checksums cover them. The check continues after an error and writes nothing.
 """
 
 from dataclasses import dataclass
@@ -47,7 +46,7 @@ class FoundState:
 
 
 def check_state(path: Path, tell: Tell) -> FoundState:
-    """Tell what is wrong with the state in the directory `path`; what it holds."""
+    """Check the state in the directory `path`, report problems to `tell`, and return a summary."""
     found = FoundState()
     if not (path / "CURRENT").exists():
         tell(f"{path}: the state is missing")
@@ -84,7 +83,7 @@ def _take(path: Path, key: bytes, record: bytes, found: FoundState) -> None:
 
 
 def _check(path: Path, key: bytes, record: bytes) -> None:
-    """Raise `Corruption` for a record that is damaged, or of no release."""
+    """Raise `Corruption` if a record is corrupt or has an unknown key."""
     if key[:1] == KEPT_RESULTS:
         decode_result_key(key)
         decode_result(record)

@@ -1,19 +1,20 @@
-"""A rolling checksum of what applying the log has done, by which replicas find out that one has gone its own way.
+"""A rolling checksum over applied entries, which replicas compare to detect divergence.
 
-Each entry adds its index, term, kind and data, and what it did: the outcomes of its commands that are not APPLIED, or
-the membership that it led to. Rules:
+Each entry contributes its index, term, kind, data and effects, such as command outcomes other than APPLIED or the
+resulting membership. Rules:
 
-- It goes entry by entry, so it is the same however entries are grouped into writes.
-- It is written together with what it is about (`meteora.state.machine`), and so is right after a crash, and travels
-  with a snapshot.
-- A change of the effects of commands, or of the hashed records, raises `ROLLING_HASH_VERSION`: replicas of different
-  versions are not compared.
+- The checksum is updated per entry, so it does not depend on how entries are grouped into writes.
+- It is written atomically with the state (`meteora.state.machine`), so it is correct after a crash and is included in
+  snapshots.
+- Any change to command effects or hashed records must increase `ROLLING_HASH_VERSION`. Replicas with different versions
+  are not compared.
 
-A difference never goes away by itself: CRC-32 maps different checksums to different ones, if what is added is the same.
-(A second CRC-32 would add nothing: those of one text that begin with different values differ by the same bits always.)
+A mismatch persists within a chain: for the same input, CRC-32 maps different checksums to different checksums. (A
+second CRC-32 with another initial value would add nothing, because the difference between the two does not depend on
+the content.)
 
-A chain begins anew every `CHAIN_ENTRIES`. So a state without a chain, which an older release has left, gets one there,
-and can be compared from then on. Checkpoints are comparable if their chains began at the same index.
+A new chain starts every `CHAIN_ENTRIES` entries. A state that an older release left without a chain gets one at that
+point, and can be compared from then on. Checkpoints are comparable if their chains started at the same index.
 """
 
 import struct
@@ -28,14 +29,15 @@ from meteora.raft.entry import Entry
 ROLLING_HASH_VERSION: Final = 1
 
 CHECKPOINT_ENTRIES: Final = 100
-"""At the multiples of it replicas remember their checksums: often enough that one that rarely writes compares soon."""
+"""Entries between checkpoints. Small enough that replicas are compared soon even if writes are rare."""
 
 REMEMBERED_CHECKPOINTS: Final = 32
-"""A replica that is no further behind than these reach can be compared while writes go on: 3,200 entries, each of which
-holds all writes that came in during an fsync. One that is further behind is compared when it has caught up."""
+"""Checkpoints kept in memory. A replica that lags by up to 3,200 entries can be compared under write load, where each
+entry holds all writes received during one fsync. A replica that lags further is compared after it catches up.
+"""
 
 CHAIN_ENTRIES: Final = 100_000
-"""A multiple of `CHECKPOINT_ENTRIES`. Older checkpoints are dropped, compared or not."""
+"""Entries per chain, a multiple of `CHECKPOINT_ENTRIES`."""
 
 _ENTRY: Final = struct.Struct(">QQB")
 _RECORD: Final = struct.Struct(">BQQI")
@@ -46,26 +48,26 @@ _HEADER: Final = struct.Struct(">BI")
 class Checkpoint(NamedTuple):
     """The hash of a replica at one index."""
 
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody asks of a checkpoint
+    index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused
     begun_at: int
     """The index after which its chain begins."""
     checksum: int
 
 
 _NOWHERE: Final = Checkpoint(0, -1, 0)
-"""There is no chain."""
+"""Placeholder for a state without a chain."""
 
 
 class RollingHash:
-    """The chain of one replica, up to what it applied last."""
+    """The checksum chain of one replica, up to its last applied entry."""
 
     def __init__(self, newest: Checkpoint | None = None) -> None:
-        """Goes on from `newest`; None: there is no chain until the next one begins."""
+        """Continue from `newest`. With None, there is no chain until the next one starts."""
         self._index, self._begun_at, self._checksum = newest or _NOWHERE
         self._remembered: deque[Checkpoint] = deque(maxlen=REMEMBERED_CHECKPOINTS)
 
     def take(self, entry: Entry, effects: bytes) -> None:
-        """The next entry is applied, and this is what it did."""
+        """Add the next applied entry and its effects to the checksum."""
         term, index, data, kind = entry
         if index % CHAIN_ENTRIES == 1:
             self._begun_at, self._checksum = index - 1, 0
@@ -78,13 +80,13 @@ class RollingHash:
             self._remembered.append(self._newest())
 
     def record(self) -> bytes | None:
-        """For disk; None if there is no chain."""
+        """Return the record to store, or None if there is no chain."""
         if self._begun_at < 0:
             return None
         return _RECORD.pack(ROLLING_HASH_VERSION, self._index, self._begun_at, self._checksum)
 
     def checkpoints(self) -> list[Checkpoint]:
-        """Those that are remembered, and the newest: replicas that nobody writes to are at the same index."""
+        """Return the saved checkpoints and the current one, which lets idle replicas compare at their last index."""
         newest = self._newest()
         is_more = newest not in self._remembered and newest != _NOWHERE
         return [*self._remembered, newest] if is_more else list(self._remembered)
@@ -94,9 +96,9 @@ class RollingHash:
 
 
 def decode_rolling_hash(record: bytes | None, applied_index: int) -> RollingHash:
-    """The chain of a state at `applied_index`: none if the record is of another version, or another index.
+    """Return the chain of a state at `applied_index`, or an empty one if the record's version or index differs.
 
-    An older release has been at work then, which leaves a record alone that it does not know.
+    The index differs if an older release applied entries, because it does not update records that it does not know.
     """
     if record is not None and len(record) == _RECORD.size and record[0] == ROLLING_HASH_VERSION:
         _, *fields = _RECORD.unpack(record)
@@ -106,13 +108,13 @@ def decode_rolling_hash(record: bytes | None, applied_index: int) -> RollingHash
 
 
 def encode_checkpoints(checkpoints: Sequence[Checkpoint]) -> bytes:
-    """For the other replicas, with a checksum: a bit that is flipped on the way must stop nobody."""
+    """Encode checkpoints for peers, with a CRC so that a bit flip in transit cannot stop a node."""
     body = b"".join([_CHECKPOINT.pack(*each) for each in checkpoints])
     return _HEADER.pack(ROLLING_HASH_VERSION, crc32(body)) + body
 
 
 def decode_checkpoints(report: bytes) -> list[Checkpoint]:
-    """None of them if they were damaged on the way, or can't be compared because another release has sent them."""
+    """Decode a peer's checkpoints. Return an empty list if they are corrupt or have another hash version."""
     body = report[_HEADER.size :]
     is_whole = len(body) % _CHECKPOINT.size == 0
     if not is_whole or report[: _HEADER.size] != _HEADER.pack(ROLLING_HASH_VERSION, crc32(body)):

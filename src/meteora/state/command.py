@@ -1,10 +1,10 @@
-"""Commands, and the one encoding that they have inside a log entry.
+"""Commands and their encoding in a log entry.
 
-An entry's data is a batch: a version (u8), then commands back to back. A command, big-endian: kind (u8), flags (u8:
-1 for `retry`, 2 for `keeps_result`), client id, sequence, first outstanding (u64 each), key length, value length (u32
-each), key, value. The entry around it carries the checksum.
+An entry's data is a batch: a version (u8), then consecutive commands. A command is big-endian: kind (u8), flags (u8: 1
+for `retry`, 2 for `keeps_result`), client id, sequence, first outstanding (u64 each), key length, value length (u32
+each), key, value. The enclosing entry carries the checksum.
 
-Rule: a replica that can't read a batch stops. Skipping a command would part it from those that could.
+Rule: a replica that cannot decode a batch stops. Skipping a command would make it diverge from the other replicas.
 """
 
 import struct
@@ -24,23 +24,23 @@ class CommandKind(IntEnum):
     PUT = 1
     DELETE = 2
     RAISE_LEVEL = 3
-    """The cluster's feature level is the value's only byte from now on, if that is higher. Since level 1."""
+    """Raises the cluster's feature level to the one-byte value, if that is higher. Since level 1."""
     CHANGE_USERS = 4
     """The value is a `meteora.state.users.Change`. Since level 1."""
     TRANSACTION = 5
-    """The value is a `meteora.state.keyspace.transaction`, of single keys. Since level 2."""
+    """The value is a `meteora.state.keyspace.transaction` on single keys. Since level 2."""
     RANGE_TRANSACTION = 6
-    """The same over ranges, or with other long work: alone in its entry. Since level 2."""
+    """A transaction with ranges or other expensive work. Needs its own entry. Since level 2."""
     COMPACT = 7
-    """The value is the oldest revision that can be read from now on: alone in its entry. Since level 2."""
+    """The value is the new oldest readable revision. Needs its own entry. Since level 2."""
     GRANT_LEASE = 8
     """The value is a `meteora.state.keyspace.lease_commands.Grant`. Since level 2."""
     REVOKE_LEASE = 9
-    """The value names a lease, which ends with its keys: alone in its entry. Since level 2."""
+    """The value is the id of a lease to revoke along with its keys. Needs its own entry. Since level 2."""
     EXPIRE_LEASES = 10
-    """The value is a `Decision` from the same module, and its leases end: alone in its entry. Since level 2."""
+    """The value is a `lease_commands.Decision` that lists expired leases. Needs its own entry. Since level 2."""
     RECORD_REMAINING = 11
-    """The value is a `Decision`, about the remaining time of leases. Since level 2."""
+    """The value is a `lease_commands.Decision` with remaining lease TTLs. Since level 2."""
     SET_ALARM = 12
     """The value is a `meteora.state.alarms.AlarmChange`. Since level 2."""
     COPY_KEYS = 13
@@ -48,7 +48,7 @@ class CommandKind(IntEnum):
     COPY_REVISIONS = 14
     """The value is a `CopiedRevisions` from the same module. Since level 2."""
     RAISE_REVISION = 15
-    """The value is the latest revision from now on, if that is higher. No key changes. Since level 3."""
+    """Raises the latest revision to the value, if that is higher. No key changes. Since level 3."""
     MARK_TIME = 16
     """The value is a `meteora.state.timeline.Clocks`. Since level 3."""
 
@@ -63,15 +63,15 @@ class RequestId(NamedTuple):
 
 
 class Command(NamedTuple):
-    """One write, with what makes it safe to send again (see `meteora.state.sessions`)."""
+    """One write, with the request id that makes a retry safe (see `meteora.state.sessions`)."""
 
     kind: CommandKind
     client_id: int
-    """Random and unique to one client; 0: applied each time that it arrives."""
+    """A random id that is unique to one client. 0 disables deduplication."""
     sequence: int
-    """Counts this client's writes from 1."""
+    """Sequence number among this client's writes, starting at 1."""
     first_outstanding: int
-    """The lowest sequence that the client may still send again."""
+    """The lowest sequence number that the client may still retry."""
     retry: bool
     """True when this write may have been sent before."""
     key: bytes
@@ -79,20 +79,20 @@ class Command(NamedTuple):
     keeps_result: bool = False
     """Whether the state keeps the result for a retry (see `meteora.state.kept_results`). Since level 2."""
     transaction: Transaction | None = None
-    """The transaction in the value, if this node has it decoded. It is not encoded again."""
+    """The decoded form of `value`, if available. This field is not serialized."""
 
 
 _HEADER: Final = struct.Struct(">BBQQQII")
 _VERSION: Final = bytes([BATCH_VERSION])
 
 COMMAND_OVERHEAD_BYTES: Final = _HEADER.size
-"""Bytes of a command in a batch beside its key and value."""
+"""Bytes of an encoded command, excluding its key and value."""
 
 SHORT_TRANSACTION_BYTES: Final = 64 << 10
-"""Bytes of a transaction over ranges that is decoded with its batch. A longer one may be work for a thread."""
+"""Maximum bytes of a range transaction that is decoded with its batch. A larger one may be decoded on a thread."""
 
-# This is the path that every write takes, on every replica: enums are looked up and not built, and a Command is made
-# by the tuple's own constructor, which takes half the time of its class's.
+# Hot path for every write on every replica. Enums are looked up instead of constructed, and a Command is built with
+# `tuple.__new__`, which takes half the time of the class constructor.
 _KINDS: Final = {int(kind): kind for kind in CommandKind}
 _RETRY: Final = {0: False, 1: True, 2: False, 3: True}
 _KEEPS_RESULT: Final = 2
@@ -110,38 +110,38 @@ def named(
     *,
     keeps_result: bool = True,
 ) -> Command:
-    """Return a command under a client's request id."""
+    """Return a command that carries a client's request id."""
     client_id, sequence, first_outstanding, retry = request_id
     return _new(Command, (kind, client_id, sequence, first_outstanding, retry, key, value, keeps_result, transaction))
 
 
 def raise_level(level: int) -> Command:
-    """The command that raises the cluster's feature level."""
+    """Return the command that raises the cluster's feature level."""
     return Command(CommandKind.RAISE_LEVEL, 0, 0, 0, False, b"", bytes([level]))
 
 
 def raise_revision(revision: int) -> Command:
-    """The command that skips all revisions up to this one."""
+    """Return the command that advances the latest revision to `revision`."""
     return Command(CommandKind.RAISE_REVISION, 0, 0, 0, False, b"", revision.to_bytes(8))
 
 
 def mark_time(clocks: bytes) -> Command:
-    """The command that dates the latest revision."""
+    """Return the command that timestamps the latest revision."""
     return Command(CommandKind.MARK_TIME, 0, 0, 0, False, b"", clocks)
 
 
 def compact(revision: int) -> Command:
-    """The command that makes a revision the oldest one that can be read."""
+    """Return the command that makes `revision` the oldest readable revision."""
     return Command(CommandKind.COMPACT, 0, 0, 0, False, b"", revision.to_bytes(8))
 
 
 def transaction_in(command: Command) -> Transaction:
-    """Return the transaction of a command of either such kind. Raises `Corruption`."""
+    """Return the transaction of a `TRANSACTION` or `RANGE_TRANSACTION` command. Raises `Corruption`."""
     return command.transaction or decode(command.value)
 
 
 def with_transactions(commands: list[Command]) -> list[Command]:
-    """Give the commands their decoded transactions, in place, and return them. Raises `Corruption`."""
+    """Decode the commands' transactions in place, except large range transactions. Raises `Corruption`."""
     transaction, of_ranges = CommandKind.TRANSACTION, CommandKind.RANGE_TRANSACTION
     for place, command in enumerate(commands):
         if command[0] is transaction or (command[0] is of_ranges and len(command[6]) <= SHORT_TRANSACTION_BYTES):
@@ -150,7 +150,7 @@ def with_transactions(commands: list[Command]) -> list[Command]:
 
 
 def encode_batch(commands: Iterable[Command]) -> bytes:
-    """The data of an entry that carries these commands, in this order."""
+    """Encode commands, in order, as the data of one entry."""
     parts = [_VERSION]
     for kind, client_id, sequence, first_outstanding, retry, key, value, keeps_result, _ in commands:
         flags = retry | _KEEPS_RESULT if keeps_result else retry
@@ -163,7 +163,7 @@ def encode_batch(commands: Iterable[Command]) -> bytes:
 
 
 def begins_with_any(data: bytes, kinds: Container[int]) -> bool:
-    """Whether the first command in an entry's data is of one of these kinds."""
+    """Return whether the first command in an entry's data has one of these kinds."""
     return len(data) > len(_VERSION) and data[len(_VERSION)] in kinds
 
 
@@ -181,7 +181,7 @@ def has_kind(data: bytes, kind: int) -> bool:
 
 
 def decode_batch(data: bytes) -> list[Command]:
-    """The commands in an entry's data. Raises `Corruption` if it is anything but a whole batch."""
+    """Decode the commands in an entry's data. Raises `Corruption` unless it is a complete, valid batch."""
     if data[:1] != _VERSION:
         raise Corruption(f"a batch of commands begins with {data[:1]!r}: it was written by another release")
     commands: list[Command] = []

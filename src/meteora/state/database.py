@@ -1,10 +1,10 @@
-"""The database of the state, with the threads that work on it beside the event loop.
+"""The state database and its background threads.
 
-There is no write-ahead log: the raft log is it. Writes that are not flushed are lost in a crash, and `flushed_index`
-says which entries of the log have to be applied again then.
+RocksDB's write-ahead log is disabled, because the Raft log serves that purpose. A crash loses unflushed writes, and the
+entries after `flushed_index` may then have to be replayed.
 
-The threads read, flush, copy, scan and merge while the state machine writes. Long work is throttled
-(`meteora.storage.throttle`), and `abandon` ends it. A snapshot can take the place of the database: see `replace`.
+The threads read, flush, copy, scan and compact while the state machine writes. Long-running work is throttled
+(`meteora.storage.throttle`), and `abandon` cancels it. A snapshot can replace the database: see `replace`.
 """
 
 import math
@@ -38,23 +38,28 @@ from meteora.storage.snapshot_files import Manifest, remove
 from meteora.storage.throttle import Abandoned, Throttle
 
 REPLAY_BOUND_BYTES: Final = 64 * 1024 * 1024
-"""Bytes of entries that may have to be applied again after a crash: one or two seconds' work.
+"""Bytes of entries that may have to be replayed after a crash: one or two seconds of work.
 
-A flush is due at half of it, because writes go on while it is under way."""
+A flush starts at half this size, because writes continue during the flush.
+"""
 
 UNMERGED_AFTER_BYTES: Final = 4 * 1024 * 1024
-"""Bytes of a long write after which merges wait for its end. Its flushes would start them, and they would take the CPU
-while all other writes wait."""
+"""Bytes after which a long write suspends RocksDB compactions. Its flushes would otherwise trigger compactions that
+compete for CPU while all other writes are blocked.
+"""
 
 UNMERGED_SPARE_BYTES: Final = MAX_UNMERGED_TABLES * KEY_VALUE.memtable_bytes
-"""Disk space that has to be spare for that: the merge that follows rewrites all tables that have waited."""
+"""Spare disk bytes required to suspend compactions. The next compaction rewrites all accumulated tables."""
 
 Arguments = TypeVarTuple("Arguments")
 T = TypeVar("T")
 
 
 class FirstFailure:
-    """The first error of all bodies of `with`. Each later `with` raises it: the state can't be trusted after it."""
+    """A context manager that records the first fatal error and re-raises it on every later entry.
+
+    The state cannot be trusted after such an error.
+    """
 
     def __init__(self) -> None:
         self.error: StorageError | ReleaseTooOld | None = None
@@ -71,7 +76,7 @@ class FirstFailure:
 
 
 class StateDatabase:
-    """The database of one state machine. Call it on the event loop, once that runs."""
+    """The database of one state machine. Once the event loop runs, call it only from the loop."""
 
     def __init__(
         self,
@@ -85,7 +90,7 @@ class StateDatabase:
         new_throttle: Callable[[], Throttle] = Throttle,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        """Use `open`. A simulation passes models of all that these functions make, and its clock."""
+        """Wrap an open database (normally through `open`). The simulator passes its own factories and clock."""
         self.path = path
         self.rocks = rocks
         """The database in use. `replace` changes it."""
@@ -95,46 +100,46 @@ class StateDatabase:
         self._new_throttle = new_throttle
         self.clock = clock
         self.commit_seconds = Histogram(DISK_SECONDS)
-        """Seconds of each `write`."""
+        """Duration of each `write` in seconds."""
         self.failure = FirstFailure()
         self.spare_bytes: Callable[[], float] = lambda: math.inf
-        """Returns the disk space beyond that which has to stay free. Any thread calls it."""
+        """Callback that returns the free disk bytes above the required reserve. May be called from any thread."""
         self.begin_at(0)
         self._new_thread = new_thread
         self._threads: list[DiskThread] = []
-        # Not the raft log's thread: its fsyncs, and with them the answers to the leader, would wait behind a flush.
+        # Separate from the Raft log's thread, so that a flush cannot delay log fsyncs and responses to the leader.
         self._flusher = new_thread("kv flush")
         self._snapshots = self.add_thread("kv snapshots")
         self._scanner = self.add_thread("kv scans")
         self._merger = self.add_thread("kv merges")
         self._writer = new_thread("kv long writes")
         self._long_write: Throttle | None = None
-        """The throttle of the long write under way."""
+        """The throttle of the long write in progress."""
         self._throttles: set[Throttle] = set()
-        """The throttles of all long work under way."""
+        """The throttles of all long-running work in progress."""
         self._built: list[State] = []
-        """The states that wait to replace this one, or to be discarded."""
+        """States returned by `build` that are neither installed nor discarded."""
         self.are_snapshots_urgent = False
-        """Whether all clients wait for another member's copy of the state."""
+        """Whether snapshot work has priority, because all clients are waiting for a member's copy of the state."""
 
     @classmethod
     def open(cls, path: Path) -> Self:
-        """Open the database in the directory `path`, made if it isn't there; blocks.
+        """Open or create the database in the directory `path`. Blocks.
 
         Raises `Corruption`, `DiskFull` or `DiskFailure`.
         """
         return cls(path, new_database(path))
 
     def add_thread(self, name: str) -> DiskThread:
-        """Start a thread for work on the database. `discard` waits for its work, and `close` ends it."""
+        """Start a thread for database work. `discard` waits for its queued work, and `close` stops it."""
         self._threads.append(self._new_thread(name))
         return self._threads[-1]
 
     def begin_at(self, index: int) -> None:
-        """Count from the state at `index`, which is on disk."""
+        """Reset the write counters for a state that is durable at `index`."""
         self._written_index = index
         self.flushed_index = index
-        """A crash loses no entry up to this index."""
+        """The highest applied index that is known to be durable."""
         self._written_bytes = self._flushed_bytes = 0
         self._last_write_bytes = 0
         self._last_write_at = self.clock()
@@ -142,7 +147,7 @@ class StateDatabase:
     # Writing and flushing
 
     def write(self, batch: WriteBatch, index: int, entries_bytes: int) -> None:
-        """Write a batch, which leads to the state at `index`, and came from entries of so many bytes."""
+        """Write a batch that advances the state to `index`. `entries_bytes` is the size of the applied entries."""
         began_at = self.clock()
         self._write(batch, entries_bytes)
         self.commit_seconds.observe(self._last_write_at - began_at)
@@ -155,13 +160,13 @@ class StateDatabase:
         self._written_bytes += entries_bytes
 
     def begin_long_write(self) -> None:
-        """Note that `run_long_write` comes next: from here on it can be abandoned."""
+        """Prepare for `run_long_write`. From now on, `abandon_long_write` can cancel the write."""
         self._long_write = self._new_throttle()
 
     async def run_long_write(self, work: Callable[[Throttle], T]) -> T | None:
-        """Return the result of `work`, which uses `staging`, on a thread. Nothing else may write meanwhile.
+        """Run `work`, which uses `staging`, on a thread and return its result. Concurrent writes are not allowed.
 
-        None if `abandon_long_write` was called since `begin_long_write`.
+        Return None if `abandon_long_write` was called since `begin_long_write`.
         """
         throttle = self._long_write
         if throttle is None:
@@ -178,20 +183,20 @@ class StateDatabase:
 
     @property
     def has_long_write(self) -> bool:
-        """Whether a long write is under way."""
+        """Whether a long write is in progress."""
         return self._long_write is not None
 
     def abandon_long_write(self) -> None:
-        """End the long write under way soon: the state is not to be used any more."""
+        """Cancel the long write in progress. The state must not be used afterwards."""
         if self._long_write is not None:
             self._long_write.abandon()
             self._long_write = None
 
     @contextmanager
     def staging(self, throttle: Throttle) -> Iterator[Callable[[WriteBatch], None]]:
-        """Yield a function that writes a part of an entry's changes, ahead of the write that leads to its index.
+        """Yield a function that writes a chunk of an entry's changes before the write that advances the index.
 
-        The function blocks. Its writes count as work that a crash would have the node do again.
+        The function blocks. Its writes count toward `unflushed_bytes`.
         """
         rocks, began_bytes = self.rocks, self._written_bytes
 
@@ -214,13 +219,13 @@ class StateDatabase:
             rocks.resume_merges()
 
     def is_write_stalled(self) -> bool:
-        """Return whether RocksDB holds writers back: a write would hold up the event loop until it lets them."""
+        """Return whether RocksDB is stalling writes, in which case a write would block the event loop."""
         delay_seconds = self.rocks.write_delay_seconds(self._last_write_bytes)
         return delay_seconds > 0 and self.clock() < self._last_write_at + delay_seconds
 
     @property
     def unflushed_bytes(self) -> int:
-        """Bytes of entries that would have to be applied again after a crash at this moment."""
+        """Bytes of entries that would have to be replayed if the node crashed now."""
         return self._written_bytes - self._flushed_bytes
 
     def needs_flush(self) -> bool:
@@ -228,7 +233,7 @@ class StateDatabase:
         return self.unflushed_bytes >= REPLAY_BOUND_BYTES // 2
 
     async def flush(self) -> None:
-        """Make all writes so far durable. Raises `DiskFull` or `DiskFailure`, and then ever after."""
+        """Make all writes so far durable. Raises `DiskFull` or `DiskFailure`, and such a failure is permanent."""
         rocks, index, written_bytes = self.rocks, self._written_index, self._written_bytes
         with self.failure:
             await self._flusher.run(rocks.flush)
@@ -239,7 +244,10 @@ class StateDatabase:
     # Scanning
 
     async def read_history(self, query: Callable[[View, Revisions, Callable[[], None]], T]) -> T | None:
-        """Return the result of a query that calls its last argument after each record; None after `abandon`."""
+        """Run a query on the scan thread and return its result, or None if `abandon` cancels it.
+
+        The query must call its last argument after each record.
+        """
 
         def run(rocks: Rocks, step: Callable[[], None]) -> T:
             with viewed(rocks) as (view, revisions):
@@ -250,18 +258,18 @@ class StateDatabase:
         return None
 
     async def scan(self, lower: bytes = b"", upper: bytes = END) -> StateScan:
-        """Scan the records with lower <= key < upper, as they are at one instant from now on.
+        """Scan the records with lower <= key < upper in a consistent view taken during this call.
 
-        The caller must close the scan. `abandon` ends it, and so does `replace`.
+        The caller must close the scan. `abandon` and `discard` cancel it.
         """
         return await self._open_scan(Everything, self.rocks, lower, upper)
 
     async def scan_values(self, prefix: bytes, revision: int = 0, leased: LeasedKeys | None = None) -> StateScan:
-        """Scan the users' keys that begin with `prefix`, with their values at a revision (0: now), as `scan` does."""
+        """Scan the user keys that start with `prefix` and their values at a revision (0: latest), like `scan`."""
         return await self._open_scan(Values, self.rocks, prefix, revision, leased)
 
     async def scan_derived(self, derive: Derive) -> StateScan:
-        """Scan the bytes that a function makes of the state, as `scan` does."""
+        """Scan the bytes that `derive` generates from the state, like `scan`."""
         return await self._open_scan(Derived, self.rocks, derive)
 
     async def _open_scan(self, kind: Callable[[*Arguments], Source], *arguments: *Arguments) -> StateScan:
@@ -271,7 +279,7 @@ class StateDatabase:
             return StateScan(self._scanner, throttle, scan, work.pop_all().close)
 
     def estimated_records(self) -> int:
-        """Return about how many records there are. Replaced and deleted ones count until they are merged."""
+        """Estimate the number of records. Overwritten and deleted ones count until RocksDB compacts them."""
         return self.rocks.estimated_pairs()
 
     def property_value(self, name: str) -> int | None:
@@ -282,14 +290,14 @@ class StateDatabase:
 
     @property
     def stored_bytes(self) -> int:
-        """About the size on disk. Deleted data counts until it is merged."""
+        """Approximate bytes on disk. Deleted data counts until RocksDB compacts it."""
         return self.rocks.stored_bytes()
 
     async def reclaim(self, free_bytes: float, history_bytes: int = 0, first_key: bytes = b"") -> int:
-        """Remove deleted and replaced records from `first_key` on. `history_bytes` is the size of the kept history.
+        """Reclaim the disk space of deleted and overwritten records, starting at `first_key`.
 
-        Return 0, or the bytes that this needs if `free_bytes` are too few. The work ends early if `abandon` is called.
-        Raises `DiskFull` or `DiskFailure`.
+        `history_bytes` is the size of the retained history. Return 0, or the required bytes if `free_bytes` is not
+        enough. `abandon` stops the work early. Raises `DiskFull` or `DiskFailure`.
         """
         rocks = self.rocks
         with self.throttled() as throttle, suppress(Abandoned):
@@ -303,21 +311,21 @@ class StateDatabase:
     # Snapshots
 
     async def create_snapshot(self, directory: Path) -> Manifest | None:
-        """Write the state, as it is at one instant from now on, as a snapshot into `directory`, which is emptied first.
+        """Write a consistent snapshot of the state into `directory`, which is emptied first.
 
-        Returns None if `abandon` was called before the end. Raises `Corruption`, `DiskFull` or `DiskFailure`. In either
-        case the directory is removed, and the database goes on.
+        Return None if `abandon` cancels the work. Raises `Corruption`, `DiskFull` or `DiskFailure`. After a
+        cancellation or an error, the directory is removed and the database remains usable.
         """
         ensure(self._written_index > 0, "can't create a snapshot before any entry is applied")
         return await self._abandonable(write_snapshot, self.rocks, directory, self._new_table)
 
     async def build(self, snapshot: Path, manifest: Manifest, target: Path) -> State | None:
-        """Make a new database in the directory `target` of the snapshot in the directory `snapshot`, and open it.
+        """Build and open a new database in the directory `target` from the snapshot in the directory `snapshot`.
 
-        It is durable when this returns, and waits for `replace` or `discard`. It takes over the tables of the snapshot,
-        which is removed. Returns None if `abandon` was called before the end. Raises `SnapshotDamaged` if the snapshot
-        is not what its manifest says, `DiskFull` or `DiskFailure`. If no state is returned, `target` is removed, and
-        this database goes on.
+        The new state is durable on return and must be passed to `replace` or `discard`. It takes over the snapshot's
+        tables, and the snapshot is removed. Return None if `abandon` cancels the work. Raises `DiskFull`,
+        `DiskFailure`, or `SnapshotDamaged` if the snapshot does not match its manifest. If no state is returned,
+        `target` is removed and this database remains usable.
         """
         state = await self._abandonable(build_state, snapshot, manifest, target, self._new_database)
         if state is not None:
@@ -325,9 +333,9 @@ class StateDatabase:
         return state
 
     def replace(self, state: State) -> tuple[Path, Rocks]:
-        """Go on with the database of `state`, which `build` has made. Return the old one, for `discard`.
+        """Switch to the database of a state from `build`. Return the old database, for `discard`.
 
-        Reads under way get their answers from the old one.
+        In-flight reads finish on the old database.
         """
         old = self.path, self.rocks
         self._built.remove(state)
@@ -339,20 +347,20 @@ class StateDatabase:
         """Close a database that is not in use, and remove its directory. Raises `DiskFailure`."""
         self.abandon()
         self._built = [state for state in self._built if state.database is not rocks]
-        # Each of these threads may still be busy with it.
+        # Any of these threads may still be using the database.
         for thread in self._threads:
             await thread.run(_nothing)
         await self._flusher.run(rocks.close)
         await self._snapshots.run(remove, path)
 
     def abandon(self) -> None:
-        """End all long work soon: a snapshot or state that is being made is None, and a scan raises `Abandoned`."""
+        """Cancel all `throttled` work: `create_snapshot` and `build` return None, and scans raise `Abandoned`."""
         for throttle in self._throttles.copy():
             throttle.abandon()
 
     @contextmanager
     def throttled(self) -> Iterator[Throttle]:
-        """Yield the throttle of one piece of long work. `abandon` reaches it until the block ends."""
+        """Yield a throttle for one long-running task. `abandon` can cancel the task until the block exits."""
         throttle = self._new_throttle()
         self._throttles.add(throttle)
         try:
@@ -370,7 +378,7 @@ class StateDatabase:
         return None
 
     def close(self) -> None:
-        """Flush, so that a restart has nothing to apply again, and close, with all that was built; blocks."""
+        """Flush, so that a restart needs no replay, and close the database and all built states. Blocks."""
         self.abandon()
         self.abandon_long_write()
         for thread in (self._writer, *self._threads, self._flusher):
@@ -381,7 +389,7 @@ class StateDatabase:
 
 
 def _table_bytes(rocks: Rocks) -> int:
-    """Return the bytes of all tables on the disk. A backup or a scan keeps the tables that merges have replaced."""
+    """Return the bytes of all tables on disk, including obsolete tables that a backup or a scan still pins."""
     return rocks.property_value("total-sst-files-size") or 0
 
 
@@ -401,4 +409,4 @@ def _merge(rocks: Rocks, throttle: Throttle, free_bytes: float, history_bytes: i
 
 
 def _nothing() -> None:
-    """End once the thread has done all that it had to do before."""
+    """Do nothing. Running this on a thread waits for the thread's earlier work."""

@@ -1,25 +1,25 @@
-"""How a node's state is replaced by a snapshot, and log and state agree whatever happens on the way.
+"""Crash-safe snapshot installation, which keeps the log and the state consistent at every step.
 
-    root/raft/         the log; says in one record which directory holds the state that it continues
-    root/kv/           the first state: where none is named
-    root/kv-INDEX/     a state that began with the snapshot at INDEX
-    root/snapshot-in/  what is received of a snapshot; is gone on with after a restart
-    root/snapshot-out/ a snapshot that was made here; of no use after a restart
+    root/raft/         the log, with a record that names the current state directory
+    root/kv/           the initial state, used if the log names no directory
+    root/kv-INDEX/     a state built from the snapshot at INDEX
+    root/snapshot-in/  a snapshot being received; the transfer resumes after a restart
+    root/snapshot-out/ a snapshot created by this node; discarded after a restart
 
-Nothing is ever renamed or written over. The steps, and what a crash after each of them leaves:
+No state directory is ever renamed or overwritten. The steps are:
 
-1. `build`: the new state is made in a directory of its own, of the tables in `snapshot-in`, and is durable, before
-   the core is told of the snapshot: the old state and the old log, and a directory that nothing names.
-2. `RaftLog.reset`: one write, fsynced, cuts or empties the log, sets term, vote and commit, and names the new
-   directory. Before it the old state and the old log; after it the new ones. There is no between.
-3. The state machine goes on with the new state, which is open already. Reads that are under way end on the old one.
-4. The old state is closed and removed: what is left of it is a directory that nothing names.
+1. `build` creates the new state in its own directory from the tables in `snapshot-in`. The state is durable before the
+   Raft core sees the snapshot. A crash leaves the old state, the old log and an unreferenced directory.
+2. `RaftLog.reset` truncates or empties the log, sets term, vote and commit index, and names the new directory, all in
+   one fsynced write. A crash leaves either the old state and log or the new ones.
+3. The state machine switches to the new state, which is already open. In-flight reads finish on the old state.
+4. The old state is closed and removed. A crash leaves an unreferenced directory.
 
-At a start, `current_state_path` follows the name, and once log and state are opened, and so known to agree,
-`remove_leftovers` removes every state that is not named, and `snapshot-out`.
+At startup, `current_state_path` finds the named directory. Once the log and the state are open and known to be
+consistent, `remove_leftovers` removes `snapshot-out` and every unreferenced state.
 
-Bounds on the disk: beside the log, at the most one state in use, one snapshot being received or state being built of
-it, and one snapshot made here.
+Disk usage is bounded by the log, the state in use, one incoming snapshot or the state being built from it, and one
+outgoing snapshot.
 """
 
 import re
@@ -44,9 +44,9 @@ _NAMES: Final = re.compile(r"kv(-[0-9]+)?")
 
 
 def current_state_path(root: Path) -> Path:
-    """The directory with the state that the log continues; blocks, and changes nothing.
+    """Return the state directory that the log refers to. Blocks and changes nothing.
 
-    Raises `Corruption` if it is not there, or the log can't be read; `DiskFull` or `DiskFailure`.
+    Raises `DiskFull`, `DiskFailure`, or `Corruption` if the named directory is missing or the log is unreadable.
     """
     name = read_state_directory(root / "raft")
     if name is None:
@@ -58,7 +58,7 @@ def current_state_path(root: Path) -> Path:
 
 
 def remove_leftovers(root: Path, state_path: Path) -> None:
-    """Remove what a crash has left beside the state at `state_path`, which is the current one. Raises `DiskFailure`."""
+    """Remove `snapshot-out` and all states except the current one at `state_path`. Raises `DiskFailure`."""
     with disk_errors(root):
         states = [path for path in root.iterdir() if _NAMES.fullmatch(path.name) and path != state_path]
     for path in (*states, root / OUTGOING):
@@ -66,20 +66,20 @@ def remove_leftovers(root: Path, state_path: Path) -> None:
 
 
 async def build(root: Path, manifest: Manifest, state_machine: StateMachine) -> State | None:
-    """Step 1, which takes long: the state of the snapshot that is complete in `snapshot-in`.
+    """Build a state from the complete snapshot in `snapshot-in` (step 1, which is slow).
 
-    A snapshot that is being made of the old state is abandoned: this must not wait for it, nor is it of use any more.
-    Returns and raises as `StateDatabase.build` does. A state that is not installed must be discarded.
+    A snapshot that is being created from the old state is cancelled, because it is obsolete and would delay the build.
+    See `StateDatabase.build` for the result and errors. The caller must install or discard the state.
     """
     state_machine.database.abandon()
     return await state_machine.database.build(root / INCOMING, manifest, root / f"{_FIRST}-{manifest.index}")
 
 
 async def install(state: State, state_machine: StateMachine, log: RaftLog, hard_state: HardState | None) -> None:
-    """Steps 2 to 4: replace state and log, and term, vote and commit by `hard_state`.
+    """Replace the state and the log, and store `hard_state` (steps 2 to 4).
 
-    Nothing may be applied meanwhile. Raises `InvariantViolation`, before anything was changed, if the node is at the
-    index of the state already, or beyond; as `RaftLog.reset` does, and `DiskFailure`: then the node must stop.
+    No entry may be applied concurrently. Raises `InvariantViolation` before any change if the node has already applied
+    the state's index. Also raises `DiskFailure` and the errors of `RaftLog.reset`, after which the node must stop.
     """
     applied_index = state_machine.applied_index
     ensure(state.index > applied_index, f"a state at {state.index} can't be installed over one at {applied_index}")

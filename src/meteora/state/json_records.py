@@ -1,6 +1,6 @@
-"""Fields of records in JSON, of the types that they must have: what is of another type would fail later, elsewhere.
+"""Type checks for the fields of JSON records, so that a wrong type fails during decoding and not later.
 
-All of these raise `ValueError`.
+All functions raise `ValueError`.
 """
 
 import json
@@ -10,7 +10,7 @@ MAX_NUMBER: Final = (1 << 64) - 1
 
 
 def parsed(record: bytes) -> Any:
-    """Return the content of a record."""
+    """Parse a JSON record."""
     try:
         return json.loads(record)
     except RecursionError as error:
@@ -18,7 +18,7 @@ def parsed(record: bytes) -> Any:
 
 
 def text(field: Any) -> str:
-    """The field, which is text that can be written as UTF-8."""
+    """Return the field, which must be a string that can be encoded as UTF-8."""
     if type(field) is not str:
         raise ValueError(f"expected a string, got {field!r}")
     field.encode()
@@ -26,14 +26,14 @@ def text(field: Any) -> str:
 
 
 def number(field: Any) -> int:
-    """The field, which is a number of 64 bits."""
+    """Return the field, which must be an unsigned 64-bit integer."""
     if type(field) is not int or not 0 <= field <= MAX_NUMBER:
         raise ValueError(f"expected an unsigned 64-bit integer, got {field!r}")
     return field
 
 
 def flag(field: Any) -> bool:
-    """The field, which is true or false."""
+    """Return the field, which must be a boolean."""
     if type(field) is not bool:
         raise ValueError(f"expected true or false, got {field!r}")
     return field

@@ -1,16 +1,16 @@
-"""Results of writes that are kept for a retry, so that it gets the first response.
+"""Stored write results, so that a retry gets the original response.
 
-The keys and their history hold most of a response. A record adds the revision, and what the command did. It stands
-under `t`, the client id and the sequence (u64 each). Big-endian, it is the revision (u64), a checksum of the command's
-value (u32), the form (u8), and by form
+Most of a response can be rebuilt from the keys and their history. A result record adds the revision and the command's
+effect. Its key is `t`, the client id and the sequence number (u64 each). Its value is big-endian: the revision (u64), a
+checksum of the command's value (u32), a type (u8), and then by type:
 
-    0   nothing: the command was done
-    1   why it was refused (u8)
-    2   the lease that it granted, and its seconds to live (i64 each)
-    3   how many keys changed (u32); the number of operations (u32), and how many keys changed before each (u32 each);
-        then for each transaction within it whether `success` was taken (u8 each)
+    0   nothing: the command succeeded
+    1   the reason for the rejection (u8)
+    2   the id of the granted lease and its TTL in seconds (i64 each)
+    3   the number of changed keys (u32), the number of operations (u32), the number of changes before each operation
+        (u32 each), and for the transaction and each nested one that ran whether it took `success` (u8 each)
 
-The results that are kept are a function of the commands in their order, as sessions are.
+Like sessions, the stored results depend only on the sequence of commands.
 """
 
 import struct
@@ -32,15 +32,17 @@ from meteora.state.result import WriteResult
 KEPT_RESULTS: Final = b"t"
 
 MAX_RESULTS_OF_CLIENT: Final = 1_000
-"""With more, the one with the lowest sequence goes. All replicas must agree, so another number is a feature level."""
+"""Maximum results per client. Beyond it, the lowest sequence number is evicted. All replicas must agree, so a change
+requires a new feature level.
+"""
 
 OTHER_WRITE: Final = "the request id was already used for a different write: give each write a new sequence number"
 
 MAX_RESULTS: Final = 500_000
-"""Results of all clients, for some 80 bytes of memory each. The same goes for it."""
+"""Maximum results across all clients, at about 80 bytes of memory each. A change requires a new feature level."""
 
 CACHED_OPERATIONS: Final = 128
-"""Operations of a transaction whose encoded effect is cached."""
+"""Maximum operations in a transaction whose encoded effect is cached."""
 
 _KEY: Final = struct.Struct(">cQQ")
 _HEADER: Final = struct.Struct(">QI")
@@ -50,7 +52,7 @@ _DONE, _REFUSED, _GRANTED, _TRANSACTED = range(4)
 
 
 class Kept(NamedTuple):
-    """The content of a record."""
+    """A decoded result record."""
 
     revision: int
     checksum: int
@@ -71,7 +73,7 @@ def decode_result_key(record_key: bytes) -> tuple[int, int]:
 
 
 def encode_effect(effect: Result) -> bytes:
-    """Return an effect without its revision."""
+    """Encode an effect without its revision."""
     if isinstance(effect, Effect):
         encode = _encode_done if len(effect.changes_before) > CACHED_OPERATIONS else _cached_done
         return encode(effect.branches, effect.changes, effect.changes_before)
@@ -85,22 +87,22 @@ def encode_effect(effect: Result) -> bytes:
 
 
 def _encode_done(branches: tuple[bool, ...], changes: int, changes_before: tuple[int, ...]) -> bytes:
-    """Encode what a transaction did."""
+    """Encode the effect of a transaction."""
     count = len(changes_before)
     return struct.pack(f">B{count + 2}I", _TRANSACTED, changes, count, *changes_before) + bytes(branches)
 
 
 _cached_done: Final = lru_cache(1_000)(_encode_done)
-"""Most transactions do one of few things."""
+"""Cached `_encode_done`, because most transactions have one of a few effects."""
 
 
 def encode_result(command: Command, revision: int, effect: Result) -> bytes:
-    """Return the record of what a command came to."""
+    """Return the record for a command's result."""
     return _HEADER.pack(revision, crc32(command.value)) + encode_effect(effect)
 
 
 def decode_result(record: bytes) -> Kept:
-    """Return what a record says. Raises `Corruption`."""
+    """Decode a result record. Raises `Corruption`."""
     try:
         revision, checksum = _HEADER.unpack_from(record)
         return Kept(revision, checksum, _decode_effect(revision, record[_HEADER.size :]))
@@ -109,7 +111,7 @@ def decode_result(record: bytes) -> Kept:
 
 
 def _decode_effect(revision: int, encoded: bytes) -> Result:
-    """Raises `ValueError` and its like."""
+    """Decode an effect. Raises `ValueError`, `IndexError` or `struct.error`."""
     form, rest = encoded[0], encoded[1:]
     if form == _DONE and not rest:
         return None
@@ -127,28 +129,28 @@ def _decode_effect(revision: int, encoded: bytes) -> Result:
 
 
 def read_result(view: View, _: Revisions, command: Command) -> WriteResult:
-    """Return the result of the first application of a command. Raises `OutcomeUnknown` if it is gone."""
+    """Return a command's original result. Raises `OutcomeUnknown` if it is not stored or belongs to another write."""
     record = view.get(result_key(command.client_id, command.sequence))
     if record is None:
         raise OutcomeUnknown("the write was already applied, but its result is no longer stored: read the keys")
     kept = decode_result(record)
-    # Another node may have chosen another id for a lease, or a longer time.
+    # A retried grant can differ, because another node may have chosen another lease id or a longer TTL.
     if command.kind is not CommandKind.GRANT_LEASE and kept.checksum != crc32(command.value):
         raise OutcomeUnknown(OTHER_WRITE)
     return WriteResult(0, kept.revision, kept.effect)
 
 
 def read_revisions(view: View, _: Revisions, names: Iterable[tuple[int, int]]) -> list[int]:
-    """Return the first revisions of writes, by client id and sequence; 0 for one that is not kept."""
+    """Return the original revision of each write, given as (client id, sequence), or 0 if it is not stored."""
     records = [view.get(result_key(*name)) for name in names]
     return [0 if record is None else decode_result(record).revision for record in records]
 
 
 class KeptResults:
-    """Which results are kept, by client id and sequence."""
+    """An in-memory index of the stored results, by client id and sequence number."""
 
     def __init__(self, stored: Iterable[tuple[int, int]] = ()) -> None:
-        """`stored` is ascending."""
+        """Index the `stored` results, which must be in ascending order."""
         self._sequences: dict[int, list[int]] = {}
         self._changes: dict[bytes, bytes | None] = {}
         self.count = 0
@@ -157,7 +159,7 @@ class KeptResults:
             self.count += 1
 
     def keep(self, client_id: int, sequence: int, record: bytes) -> None:
-        """Keep a result, and forget the oldest one of a client that has too many."""
+        """Store a result, and evict the client's oldest one if it has too many."""
         sequences = self._sequences.setdefault(client_id, [])
         insort(sequences, sequence)
         self.count += 1
@@ -165,7 +167,7 @@ class KeptResults:
         self._forget(client_id, len(sequences) - MAX_RESULTS_OF_CLIENT)
 
     def forget_below(self, client_id: int, sequence: int) -> None:
-        """Forget the results of a client with lower sequences."""
+        """Drop a client's results with sequence numbers below `sequence`."""
         if client_id in self._sequences:
             self._forget(client_id, bisect_left(self._sequences[client_id], sequence))
 
@@ -185,6 +187,6 @@ class KeptResults:
             del self._sequences[client_id]
 
     def take_changes(self) -> dict[bytes, bytes | None]:
-        """Return the records that changed since the last call; None for one that is to be deleted."""
+        """Return the records that changed since the last call. None marks a deletion."""
         changes, self._changes = self._changes, {}
         return changes

@@ -1,17 +1,16 @@
-"""The state machine: it applies committed entries, in order, to the database of the state.
+"""The state machine, which applies committed entries to the state database in order.
 
-Rule: one `WriteBatch` holds all that its entries change: data, sessions, membership, the rolling hash over these, and
-the applied index and term. All of it is in one column family. So after a crash the database has the state exactly at
-its applied index, and applying the log from there on gives the same state as without the crash.
+Rule: one `WriteBatch` holds everything that its entries change: data, sessions, membership, the rolling hash, and the
+applied index and term. All records are in one column family. After a crash, the database is therefore exactly at its
+applied index, and replaying the log from there gives the same state as without the crash.
 
-Some commands concern any number of keys. For these a thread writes most of the batch ahead (see
-`meteora.state.keyspace.staging`), while the event loop goes on, and nothing else is applied.
+Some commands affect any number of keys. For these, a thread stages most of the batch (see
+`meteora.state.keyspace.staging`). The event loop keeps running, but applies nothing else.
 
-The threads beneath are those of `meteora.state.database`. How the state is replaced by a snapshot, and stays in step
-with the log, is told in `meteora.state.installation`.
+See `meteora.state.database` for the threads, and `meteora.state.installation` for how a snapshot replaces the state.
 
-An error while applying is no answer to a client. It is a fault of this disk, or of the code of all replicas: the node
-stops, and each later `apply` raises the same error.
+An exception during apply is never a client error. It indicates a local disk fault or a bug that affects all replicas,
+so the node stops. After a storage error or `ReleaseTooOld`, every later `apply` raises the same error.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -63,19 +62,19 @@ from meteora.storage.rocks import WriteBatch
 from meteora.storage.throttle import Throttle, Unthrottled
 
 BATCH_BYTES: Final = 1024 * 1024
-"""Bytes of entries that go into one write: a write holds the GIL, for some 3 ms per mebibyte."""
+"""Bytes of entries per write. A write holds the GIL for about 3 ms per MiB."""
 
 RARE: Final = frozenset(
     {CommandKind.RAISE_LEVEL, CommandKind.CHANGE_USERS, CommandKind.SET_ALARM, CommandKind.MARK_TIME}
 )
-"""Commands that change no key."""
+"""Command kinds that the state machine applies itself, outside the keyspace."""
 
-# As in `meteora.state.command`: half the time of the class's own constructor.
+# Twice as fast as the class constructor (see `meteora.state.command`).
 _new = tuple.__new__
 
 
 class _BuiltBatch(NamedTuple):
-    """The results of entries, before they are written."""
+    """An unwritten batch with the results of its entries."""
 
     batch: WriteBatch
     effects: list[bytes]
@@ -84,10 +83,10 @@ class _BuiltBatch(NamedTuple):
 
 
 class StateMachine:
-    """The state at `applied_index`. Call it from one thread: that of the event loop, once it runs."""
+    """The state at `applied_index`. Not thread-safe: once the event loop runs, call it only from the loop."""
 
     _store: KeyspaceStore | LegacyStore
-    """The keys, in the form of the feature level."""
+    """The key store for the current feature level."""
     _revisions: Revisions | None
     _sessions: Sessions
     _rolling_hash: RollingHash
@@ -98,22 +97,21 @@ class StateMachine:
     level: int
     """The feature level of the cluster."""
     alarms: frozenset[int]
-    """The members for which a program has raised an alarm."""
+    """Ids of the members for which a client has raised an alarm."""
     timeline: Timeline
 
     def __init__(self, database: StateDatabase) -> None:
-        """Begin with the state that is in `database`. Raises `Corruption`, `DiskFailure`, or `ReleaseTooOld`."""
+        """Load the state from `database`. Raises `Corruption`, `DiskFailure`, or `ReleaseTooOld`."""
         self.database = database
         self.reader = Reader(database)
         self.batches = Batches()
-        """Encodes the commands that this node proposes."""
+        """The encoder for the commands that this node proposes."""
         self.users = Users()
-        """Always the same object."""
+        """The authentication state. It is updated in place, so references to it stay valid."""
         self.on_lease: Callable[[int, Lease | None], None] = ignore_lease
-        """Called with each lease that a command changes, and with None if the lease has ended."""
+        """Callback for each lease that a command changes. It receives None if the lease was revoked or expired."""
         self.on_changes: Callable[[Iterator[KeyChange] | Span, int], None] = _ignore
-        """Called after each write with its changes of keys, or where they are if there are many, and with the latest
-        revision."""
+        """Callback after each write, with its key changes (a `Span` for a long command) and the latest revision."""
         self.on_replaced: Callable[[], None] = lambda: None
         """Called when `adopt` has replaced the state."""
         state = load_state(database.path, database.rocks)
@@ -124,7 +122,7 @@ class StateMachine:
 
     @classmethod
     def open(cls, path: Path) -> Self:
-        """Open the state in the directory `path`, made if it isn't there; blocks.
+        """Open or create the state in the directory `path`. Blocks.
 
         Raises `Corruption`, `DiskFull`, `DiskFailure`, or `ReleaseTooOld`.
         """
@@ -154,10 +152,10 @@ class StateMachine:
         self.on_lease(lease, times)
 
     async def adopt(self, state: State) -> None:
-        """Go on with `state`, a newer one, from the instant of this call on; then remove the old one.
+        """Switch to the newer `state` immediately, then remove the old state.
 
-        The log must name it already (see `meteora.state.installation`). Raises `InvariantViolation` if `state` is
-        older; `DiskFailure` if the old one can't be removed.
+        The log must already refer to `state` (see `meteora.state.installation`). Raises `InvariantViolation` if `state`
+        is older, or `DiskFailure` if the old state can't be removed.
         """
         ensure(
             state.index >= self.applied_index, f"a state at {state.index} can't replace the one at {self.applied_index}"
@@ -178,13 +176,13 @@ class StateMachine:
     # Applying
 
     def apply(self, entries: Sequence[Entry], *, leaves_long: bool = False, max_seconds: float = inf) -> list[Applied]:
-        """Apply commands: entries of that kind, of which the first comes after `applied_index`.
+        """Apply consecutive command entries, starting at `applied_index + 1`. Return each command's result in order.
 
-        With `leaves_long` it ends before an entry that would hold up the event loop. `applied_index` tells, and
-        `apply_long` applies that entry. After `max_seconds`, it begins no further write.
+        With `leaves_long`, stop before an entry that would block the event loop, which the caller then passes to
+        `apply_long`. No new write starts after `max_seconds`. `applied_index` shows how far the call got.
 
-        Returns what became of each command, in order. Raises `InvariantViolation` if other entries are due;
-        `Corruption` if a batch can't be read, `ReleaseTooOld`, `DiskFull` or `DiskFailure`, and then ever after.
+        Raises `InvariantViolation` for an unexpected entry. Raises `Corruption` for an unreadable batch,
+        `ReleaseTooOld`, `DiskFull` or `DiskFailure`, and these four errors are permanent.
         """
         results: list[Applied] = []
         with self.database.failure:
@@ -210,9 +208,9 @@ class StateMachine:
         return results
 
     async def apply_long(self, entry: Entry) -> list[Applied] | None:
-        """Apply the next entry, which `apply` has left. Until this returns, nothing else may be applied.
+        """Apply the long entry that `apply` stopped at. Nothing else may be applied until this returns.
 
-        None if `abandon_long` was called. Else as `apply`.
+        Return None if `abandon_long` was called. Otherwise the result and errors are the same as for `apply`.
         """
         assert isinstance(self._store, KeyspaceStore)
         with self.database.failure:
@@ -223,15 +221,15 @@ class StateMachine:
 
     @property
     def is_applying_long(self) -> bool:
-        """Whether `apply_long` is under way."""
+        """Whether a long entry is pending or being applied."""
         return self.database.has_long_write
 
     def abandon_long(self) -> None:
-        """End `apply_long` soon. The state can only be closed or replaced then."""
+        """Cancel `apply_long`. Afterwards the state can only be closed or replaced."""
         self.database.abandon_long_write()
 
     def _next_run(self, entries: Sequence[Entry], position: int) -> Sequence[Entry]:
-        """The entries from `position` on that go into one write: one at least, and an entry is never split."""
+        """Return the entries from `position` on that go into one write: at least one, and only whole entries."""
         if self.has_work:
             return entries[position : position + 1]
         size_bytes = 0
@@ -251,35 +249,35 @@ class StateMachine:
         return self._store.has_work
 
     def revisions(self) -> Revisions | None:
-        """The latest revision, and the oldest that can be read; None below their feature level."""
+        """Return the latest and the oldest readable revision, or None below feature level 2."""
         return self._revisions
 
     @property
     def history_size(self) -> HistorySize:
-        """The size of the history of keys; nothing below the feature level of revisions."""
+        """The size of the key history, which is zero below feature level 2."""
         return self._store.history_size
 
     @property
     def puts(self) -> int:
-        """See `Keyspace.puts`. An installed snapshot begins at 0."""
+        """See `Keyspace.puts`. Installing a snapshot resets the count."""
         return self._store.keyspace.puts if isinstance(self._store, KeyspaceStore) else 0
 
     @property
     def deletions(self) -> int:
-        """See `Keyspace.deletions`. An installed snapshot begins anew."""
+        """See `Keyspace.deletions`. Installing a snapshot resets the count."""
         return self._store.keyspace.deletions if isinstance(self._store, KeyspaceStore) else 0
 
     @property
     def leases(self) -> Mapping[int, Lease]:
-        """The leases by id; none below the feature level of revisions."""
+        """The leases by id. Empty below feature level 2."""
         return self._store.leases.times
 
     def leases_in(self, view: QueryView) -> Leases | None:
-        """Return the leases in memory, if they are those of a query's view. A view of the disk may be older."""
+        """Return the in-memory leases for a cache view, or None for a disk view, which may be older."""
         return self._store.leases if isinstance(view, CachedView) else None
 
     def apply_membership(self, entry: Entry, membership: bytes) -> None:
-        """Apply the membership change after `applied_index`: store the resulting `membership`. Raises as `apply`."""
+        """Apply the next entry, a membership change, by storing `membership`. For errors, see `apply`."""
         with self.database.failure:
             self._ensure_next((entry,), EntryKind.CONF_CHANGE)
             batch = self.database.new_batch()
@@ -299,7 +297,7 @@ class StateMachine:
             term = entry.term
 
     def _build_long_batch(self, keyspace: KeyspaceStore, entries: Sequence[Entry], throttle: Throttle) -> _BuiltBatch:
-        """Write a long entry's history ahead, and return the batch with its other changes. Blocks, for long."""
+        """Stage a long entry's history, and return the batch with its other changes. May block for a long time."""
         last = self.database.new_batch()
         with self.database.staging(throttle) as stage:
             ahead = StagedBatch(last, self.database.new_batch, stage)
@@ -316,7 +314,7 @@ class StateMachine:
         step: Callable[[], None] | None = None,
     ) -> _BuiltBatch:
         """Add the entries' changes to the write batch."""
-        # Nearly all commands are plain puts. To find a member of an enum takes as long as a call.
+        # Nearly all commands are plain puts. An enum member lookup costs as much as a function call.
         judge, put, plain, applied = self._sessions.judge, keyspace.keyspace.put, CommandKind.PUT, Outcome.APPLIED
         results: list[Applied] = []
         effects_of_entries = []
@@ -415,7 +413,7 @@ class StateMachine:
             raise Corruption(f"entry {entry.index}@{entry.term} can't be applied: {error}") from error
 
     def _write(self, batch: WriteBatch, entries: Sequence[Entry]) -> None:
-        """Write the batch together with what goes with the last of its entries."""
+        """Add the sessions, rolling hash and applied index to the batch, write it, and report its changes."""
         last = entries[-1]
         changes = self._sessions.take_changes()
         if changes.dropped:
@@ -441,7 +439,7 @@ class StateMachine:
 
 
 def _is_long(keyspace: KeyspaceStore, commands: list[list[Command]]) -> bool:
-    """Return whether the commands of one write, entry by entry, are work for a thread."""
+    """Return whether the commands of one write, grouped by entry, should be applied on a thread."""
     first = commands[0]
     return bool(first) and first[0][0] in ALONE and keyspace.is_long(first[0])
 
@@ -455,4 +453,4 @@ def _add_records(batch: Batch, records: Iterable[tuple[bytes, bytes | None]]) ->
 
 
 def _ignore(changes: Iterator[KeyChange] | Span, revision: int) -> None:
-    """Nobody watches."""
+    """Ignore the changes. This is the default `on_changes` callback."""

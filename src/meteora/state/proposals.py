@@ -1,7 +1,6 @@
-"""Checks of another member's proposals before a leader appends them.
+"""Validation of forwarded proposals before the leader appends them.
 
-Every replica applies each entry of the log, or stops if it can't. So one member that is
-broken, or lies, would stop all of them.
+A replica stops if it cannot apply an entry. Without validation, one faulty or malicious member could stop all replicas.
 
 Rule: accepted proposals can be applied by every release that the cluster's feature level allows.
 """
@@ -22,7 +21,7 @@ from meteora.state.keyspace.transaction import Reach, Transaction, decode, may_c
 from meteora.state.users import Change
 
 MAX_PROPOSAL_BYTES: Final = 1 + COMMAND_OVERHEAD_BYTES + MAX_KEY_BYTES + HIGHEST_MAX_REQUEST_BYTES
-"""No member has a longer write; and what is much longer than that could not be passed on to the others."""
+"""Bytes of the largest write that any member accepts. A much larger entry could not be replicated."""
 
 
 _OF_REVISIONS: Final[Mapping[CommandKind, Callable[[bytes], object]]] = {
@@ -35,11 +34,11 @@ _OF_REVISIONS: Final[Mapping[CommandKind, Callable[[bytes], object]]] = {
     CommandKind.COPY_KEYS: decode_copied_keys,
     CommandKind.COPY_REVISIONS: decode_copied_revisions,
 }
-"""Readers of these commands' values, which raise `Corruption` for a value that no replica can read."""
+"""Value decoders for the commands of feature level 2. Each raises `Corruption` for an invalid value."""
 
 
 def refusal_of(batch: bytes, level: int) -> str:
-    """Why a batch of commands of another member must not be appended at this feature level; empty if it may be."""
+    """Return why a forwarded batch must be rejected at this feature level, or an empty string if it is valid."""
     if len(batch) > MAX_PROPOSAL_BYTES:
         return f"a batch of {len(batch)} bytes exceeds the limit of {MAX_PROPOSAL_BYTES}"
     try:
@@ -47,7 +46,7 @@ def refusal_of(batch: bytes, level: int) -> str:
         for command in commands:
             if command.keeps_result and level < LEVEL_OF_REVISIONS:
                 raise Corruption(f"storing a command's result is not supported at feature level {level}")
-            # These are applied whatever is in them.
+            # Puts and deletes are valid with any content.
             if command[0] is not CommandKind.PUT and command[0] is not CommandKind.DELETE:
                 _ensure_applicable(command, level)
                 if command.kind in ALONE and len(commands) > 1:
@@ -58,7 +57,7 @@ def refusal_of(batch: bytes, level: int) -> str:
 
 
 def _ensure_applicable(command: Command, level: int) -> None:
-    """Raises `Corruption`."""
+    """Raise `Corruption` unless a follower may propose this command at this feature level."""
     if command.kind in _OF_REVISIONS and level >= LEVEL_OF_REVISIONS:
         decoded = _OF_REVISIONS[command.kind](command.value)
         if isinstance(decoded, Transaction):
@@ -68,14 +67,14 @@ def _ensure_applicable(command: Command, level: int) -> None:
         raise Corruption(f"only a leader proposes {command.kind.name}")
     if level < LEVEL_OF_USERS:
         raise Corruption(f"{command.kind.name} at feature level {level}")
-    # Ignored parts, which are unknown or repeated, may be nested so deep that they can be read here, but not where the
-    # stack is deeper.
+    # Require the canonical encoding. Unknown or duplicate fields could be nested so deeply that they parse here but
+    # exceed the recursion limit on a deeper stack.
     if Change.decode(command.value).encode() != command.value:
         raise Corruption("an authentication change has extra fields or is not canonically encoded")
 
 
 def _ensure_transaction(transaction: Transaction, kind: CommandKind, level: int) -> None:
-    """Raises `Corruption`."""
+    """Raise `Corruption` unless the transaction is valid for its command kind and this feature level."""
     if kind is CommandKind.TRANSACTION and Reach(transaction).ranges:
         raise Corruption("a transaction with ranges is not marked as a range transaction")
     if level < LEVEL_OF_COUNTS and Reach(transaction).has_counts:

@@ -1,7 +1,7 @@
-"""Plans the merges that free the disk space of removed records, and estimates the space that such work needs.
+"""Planning and space estimates for the RocksDB compactions that reclaim disk space.
 
-RocksDB keeps a deleted or replaced record until it merges the table that says so with the tables below. A merge writes
-its new tables before it removes the old ones.
+RocksDB keeps a deleted or overwritten record until a compaction combines it with the tombstone or newer record. A
+compaction writes its new tables before it removes the old ones.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -15,16 +15,16 @@ from meteora.state.records import END
 from meteora.storage.rocks import MERGE_BYTES, Rocks, Table
 
 KeyRange = tuple[bytes, bytes]
-"""From a key up to another one."""
+"""A key range as (start, end)."""
 
 DELETION_BYTES: Final = 40
-"""Bytes that the history needs for a deleted key, beside the old version and the copies of the key."""
+"""History overhead in bytes per deleted key, excluding the old version and the copies of the key."""
 
 
 def parts_to_merge(tables: Sequence[Table], first_key: bytes = b"") -> Iterator[KeyRange]:
-    """Return the parts that may have removed records. A part is the keys of one table of the lowest level.
+    """Yield the key ranges that may hold obsolete records, one per table in the bottommost level.
 
-    So each merge is short, and a stop need not wait for all.
+    This keeps each compaction short, so a shutdown does not have to wait for all of them.
     """
     lowest = max((table.level for table in tables), default=0)
     waiting = [table for table in tables if table.deletions or table.level < lowest or not table.level]
@@ -35,18 +35,18 @@ def parts_to_merge(tables: Sequence[Table], first_key: bytes = b"") -> Iterator[
 
 
 def merging_bytes(tables: Sequence[Table], base_level: int) -> int:
-    """Return the disk space that merging needs if it removes nothing.
+    """Return the disk space that compaction needs if it removes nothing.
 
-    RocksDB merges all of level 0 with `base_level` at once, and lower levels in bounded steps.
+    RocksDB compacts all of level 0 into `base_level` at once, and deeper levels in bounded steps.
     """
     first_step = sum(table.size_bytes for table in tables if table.level <= base_level)
     return min(max(first_step, MERGE_BYTES), sum(table.size_bytes for table in tables))
 
 
 def live_data_fit(rocks: Rocks, limit_bytes: float, step: Callable[[], None]) -> bool:
-    """Return whether all records fit, without compression, but for marks and replaced large values. Blocks."""
-    # The scan begins behind the records that sweeps delete one by one, because it would pass them with the GIL held.
-    # A version counts for its large value and for the record that attaches it to a lease.
+    """Return whether the uncompressed records fit, ignoring deletion markers and replaced large values. Blocks."""
+    # Start after the records that sweeps delete one by one, because skipping their tombstones would hold the GIL. Each
+    # version also accounts for its large value and its lease attachment record.
     for key, record in rocks.scan(bytes([GARBAGE[0] + 1]), END, fills_cache=False):
         limit_bytes -= 2 * len(key) + len(record) + (decode_version(record).apart_bytes if key[:1] == LATEST else 0)
         if limit_bytes < 0:
@@ -56,7 +56,7 @@ def live_data_fit(rocks: Rocks, limit_bytes: float, step: Callable[[], None]) ->
 
 
 def deletion_fits(view: View, ranges: Iterable[KeyRange], limit_bytes: int) -> bool:
-    """Return whether the history of deleting these ranges of keys fits, without compression. Blocks."""
+    """Return whether the uncompressed history for deleting these ranges fits in `limit_bytes`. Blocks."""
     covered = Covered()
     for key, record in chain.from_iterable(view.scan(*part) for each in ranges for part in covered.add(*each)):
         limit_bytes -= 2 * len(key) + len(record) + DELETION_BYTES

@@ -1,10 +1,10 @@
-"""The keys and records of the `kv/` database, and what of it is kept in memory.
+"""The record layout of the `kv/` database, and the loading of its in-memory state.
 
-"k" key        ->  value
+"k" key        ->  value (below feature level 2)
 "s" client id  ->  the client's session
 "t" client id, sequence  ->  the result of a write (see `meteora.state.kept_results`)
 "u" ...        ->  users, roles and tokens (see `meteora.state.users`)
-"m" name       ->  applied, membership, rolling hash, sessions, feature level, alarms, times of revisions
+"m" name       ->  applied index, membership, rolling hash, sessions, feature level, alarms, revision timestamps
 others         ->  keys with revisions (see `meteora.state.keyspace.records`), in place of "k"
 """
 
@@ -28,11 +28,12 @@ from meteora.state.users import USERS_PREFIX, Users
 from meteora.storage.rocks import CORRUPTION_ADVICE, KEY_VALUE, Rocks, TableWriter
 
 FORMAT_VERSION: Final = 2
-"""Of the applied index below the level of revisions. 1 while the feature level is 0: releases that know no other level
-stop at 2."""
+"""Version of the applied index record at feature level 1. Level 0 uses version 1, and releases that support only level
+0 reject version 2.
+"""
 
 REVISIONS_VERSION: Final = 3
-"""Of the applied index that has revisions beside it."""
+"""Version of the applied index record that includes revisions."""
 
 USER_PREFIX: Final = b"k"
 APPLIED_KEY: Final = b"mapplied"
@@ -42,7 +43,7 @@ SESSIONS_DROPPED_KEY: Final = b"msessions"
 LEVEL_KEY: Final = b"mlevel"
 
 END: Final = b"\xff"
-"""Above every key."""
+"""A bound greater than every record key."""
 
 SESSION_PREFIX: Final = b"s"
 
@@ -52,12 +53,12 @@ _CLIENT_ID: Final = struct.Struct(">Q")
 
 
 class State(NamedTuple):
-    """A database, and what is kept in memory of it."""
+    """A database and the in-memory state loaded from it."""
 
     path: Path
     database: Rocks
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody asks of a state
-    """Of the entry that was applied last."""
+    index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused
+    """Index of the last applied entry."""
     term: int
     membership: bytes
     sessions: Sessions
@@ -66,24 +67,24 @@ class State(NamedTuple):
     """The feature level of the cluster at that index."""
     users: Users
     keyspace: KeyspaceStore | None
-    """None below the level of revisions."""
+    """The keyspace, or None below feature level 2."""
     alarms: frozenset[int]
-    """The members for which a program has raised an alarm."""
+    """Ids of the members for which a client has raised an alarm."""
     timeline: Timeline
 
 
 def new_database(path: Path) -> Rocks:
-    """The database of a state, made if it isn't there. Raises `Corruption`, `DiskFull` or `DiskFailure`."""
+    """Open or create a state database. Raises `Corruption`, `DiskFull` or `DiskFailure`."""
     return Rocks(path, KEY_VALUE)
 
 
 def new_table(path: Path) -> TableWriter:
-    """A table for such databases. Raises `DiskFull` or `DiskFailure`."""
+    """Create a table writer for a state database. Raises `DiskFull` or `DiskFailure`."""
     return TableWriter(path, KEY_VALUE)
 
 
 def load_state(path: Path, database: Rocks) -> State:
-    """The state in a database. Raises `Corruption`, `DiskFailure`, or `ReleaseTooOld`."""
+    """Load the state from a database. Raises `Corruption`, `DiskFailure`, or `ReleaseTooOld`."""
     level = decode_level(path, database.get(LEVEL_KEY))
     index, term = decode_position(path, database.get(APPLIED_KEY))
     membership = database.get(MEMBERSHIP_KEY) or b""
@@ -105,19 +106,19 @@ def load_state(path: Path, database: Rocks) -> State:
 
 
 def session_key(client_id: int) -> bytes:
-    """Where a client's session is."""
+    """Return the record key of a client's session."""
     return SESSION_PREFIX + _CLIENT_ID.pack(client_id)
 
 
 def encode_position(index: int, term: int, level: int = 0, revisions: Revisions | None = None) -> bytes:
-    """The record under `APPLIED_KEY`, in a state at this feature level."""
+    """Encode the `APPLIED_KEY` record for a state at this feature level."""
     if revisions is not None:
         return _POSITION.pack(REVISIONS_VERSION, index, term) + _REVISIONS.pack(*revisions)
     return _POSITION.pack(FORMAT_VERSION if level else 1, index, term)
 
 
 def decode_position(path: Path, record: bytes | None) -> tuple[int, int]:
-    """The applied (index, term) in a record; (0, 0) if there is none. Raises `Corruption` that names `path`."""
+    """Return the applied (index, term), or (0, 0) without a record. Raises `Corruption`, naming `path`."""
     if record is None:
         return 0, 0
     has_revisions = record[:1] == bytes([REVISIONS_VERSION])
@@ -129,7 +130,7 @@ def decode_position(path: Path, record: bytes | None) -> tuple[int, int]:
 
 
 def decode_revisions(record: bytes | None) -> Revisions | None:
-    """The revisions in a record that `decode_position` reads; None below their level."""
+    """Return the revisions in an `APPLIED_KEY` record, or None below feature level 2."""
     if record is None or record[0] != REVISIONS_VERSION:
         return None
     return Revisions(*_REVISIONS.unpack_from(record, _POSITION.size))
@@ -137,9 +138,10 @@ def decode_revisions(record: bytes | None) -> Revisions | None:
 
 @contextmanager
 def viewed(database: Rocks) -> Iterator[tuple[View, Revisions]]:
-    """The keyspace of a state as it is now, and what it says of its revisions.
+    """Yield a consistent view of the keyspace and its revisions.
 
-    Raises `ChangeRefused` if it has none: its node has just joined, or the cluster is below their feature level.
+    Raises `ChangeRefused` if the state has no revisions, because the node just joined or the cluster is below feature
+    level 2.
     """
     view = database.view()
     try:
@@ -155,7 +157,7 @@ def viewed(database: Rocks) -> Iterator[tuple[View, Revisions]]:
 
 
 def is_fully_compacted(view: View) -> bool:
-    """Return whether the versions that the compacted revision replaced can't be read: a sweep removes them."""
+    """Return whether compaction also removes the versions that the compacted revision replaced."""
     return (view.get(LEVEL_KEY) or b"") >= encode_level(LEVEL_OF_FULL_COMPACTION)
 
 
@@ -184,12 +186,12 @@ def _load_users(path: Path, database: Rocks) -> Users:
 
 
 def encode_level(level: int) -> bytes:
-    """The record under `LEVEL_KEY`."""
+    """Encode the `LEVEL_KEY` record."""
     return bytes([level])
 
 
 def decode_level(path: Path, record: bytes | None) -> int:
-    """The feature level in a record; 0 if there is none. Raises `Corruption`, or `ReleaseTooOld` that names `path`."""
+    """Return the feature level, or 0 without a record. Raises `Corruption` or `ReleaseTooOld`, naming `path`."""
     if record is None:
         return 0
     if len(record) != 1:

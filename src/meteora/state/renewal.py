@@ -1,11 +1,11 @@
 """The first revision and the id of a restored or recovered cluster.
 
-Earlier histories went on from the same data, and clients remember their revisions and fences. None of those may come
-again. The data say nothing about these histories, so the wall clock orders them: each begins at the revision of its
-time. Clients also send revisions back, so revisions stay as short as their data allow.
+Earlier clusters continued from the same data, and clients remember their revisions and fencing tokens, which must never
+be reused. The data has no trace of those timelines, so the wall clock orders them: each starts at a revision derived
+from the current time. Clients also send revisions back, so revisions use as few digits as the data allows.
 
-Assumptions: a cluster averages less than half of its clock's rate, and the clocks are right. Then no history gets ahead
-of the clock, in whatever order backups are restored.
+This assumes that clocks are correct and that a cluster averages less than half of `revisions_per_second`. Then no
+timeline overtakes the clock, regardless of the order in which backups are restored.
 """
 
 import secrets
@@ -14,23 +14,25 @@ from typing import Final, NamedTuple
 from meteora.errors import ConfigurationError
 
 MIN_DISTANCE: Final = 1_000_000_000
-"""Revisions that a new history skips if the clock is not set."""
+"""Revisions that a new timeline skips if the wall clock is not set."""
 
 MIN_SECONDS: Final = 1_000
-"""Seconds of its clock that a new history skips at least, if its data are ahead of that clock."""
+"""Minimum skip, in seconds' worth of revisions, if the data is ahead of the clock."""
 
 SKEW_SECONDS: Final = 60
-"""Seconds by which the date of a backup may be too early: it comes from another host's clock."""
+"""Seconds by which a backup's timestamp may be too early, because it comes from another host's clock."""
 
 FIRST_LONG_REVISION: Final = 10**14
 """The first revision with 15 digits. Lua's JSON prints only 14."""
 
 _OWN_BITS: Final = 31
-"""The low bits of a cluster's id. It inherits the others, so an archive knows the successors of its cluster."""
+"""Number of random low bits in a successor's cluster id. The other bits are inherited, so that an archive can recognize
+the successors of its cluster.
+"""
 
 
 class _Clock(NamedTuple):
-    """A rule that gives each time a revision."""
+    """A mapping from wall clock time to revisions."""
 
     zero_seconds: int
     """The time of revision 0, in seconds since 1970."""
@@ -41,14 +43,14 @@ class _Clock(NamedTuple):
 
 
 _SHORT: Final = _Clock(1_767_225_600, 100_000)
-"""The usual clock. It begins with 2026, and reaches `FIRST_LONG_REVISION` in 2057."""
+"""The default clock. It starts in 2026 and reaches `FIRST_LONG_REVISION` in 2057."""
 
 _LONG: Final = _Clock(0, 1_000_000)
-"""The clock of data with long revisions, as release 0.4.0 restored them. It reaches 2**53 in 2255."""
+"""The clock for revisions of 15 or more digits, as restored by release 0.4.0. It reaches 2**53 in 2255."""
 
 
 class Bump(NamedTuple):
-    """The facts that decide the first revision of a new history."""
+    """The inputs that determine the first revision of a new timeline."""
 
     now_seconds: float
     """Seconds since 1970 by the wall clock."""
@@ -58,13 +60,13 @@ class Bump(NamedTuple):
     """Seconds since the data were saved; 0 if unknown."""
 
     def above(self, latest: int) -> int:
-        """Return the first revision after data that end at `latest`. Raise `ConfigurationError` if it is too high."""
+        """Return the first revision for data that ends at `latest`. Raise `ConfigurationError` if it is too high."""
         clock = _clock_of(latest + MIN_DISTANCE)
         revision = self._by_clock(clock, latest) if self.distance is None else latest + self.distance
         if clock is _SHORT and self.distance is None:
             base, exponent = 10, 14
         else:
-            # Doubles are exact below 2**53. A copy of an etcd may be beyond that, and must still be restorable.
+            # Doubles are exact below 2**53. Data copied from etcd may exceed that, and must still be restorable.
             base, exponent = 2, 53 if latest + MIN_DISTANCE < 2**53 else 63
         if revision >= base**exponent:
             raise ConfigurationError(
@@ -105,5 +107,5 @@ def successor_id(cluster_id: int) -> int:
 
 
 def are_related(cluster_id: int, other_id: int) -> bool:
-    """Return whether two clusters are the same, or have their data from the same one."""
+    """Return whether two clusters are the same or descend from the same cluster."""
     return cluster_id >> _OWN_BITS == other_id >> _OWN_BITS

@@ -13,38 +13,38 @@ class Outcome(IntEnum):
     """The outcomes of a command. The numbers are part of the rolling hash."""
 
     APPLIED = 0
-    """It is applied now."""
+    """The command was applied by this entry."""
     DUPLICATE = 1
-    """It had been applied before."""
+    """The command was already applied earlier."""
     EXPIRED = 2
-    """It is not applied now, and no record tells whether it had been applied before."""
+    """The command was skipped, and it is unknown whether it was applied earlier."""
     REFUSED = 3
-    """It is not applied, because the state has changed since the decision that it relies on."""
+    """The command was rejected, because the state that it was based on has changed."""
 
 
 def encode_outcome(number: int, outcome: Outcome) -> bytes:
-    """Return the rolling hash's input for a command that was not applied. `number` is its place in its entry."""
+    """Return the rolling hash input for a command that was not applied. `number` is its position in the entry."""
     return _OUTCOME.pack(number, outcome)
 
 
 class WriteResult(NamedTuple):
     """The result of an applied write.
 
-    The caller gets None in its place if the write is applied, but this node has not seen that: it has got the write in
-    a snapshot, or another node sent it first.
+    The caller gets None instead if the write was applied but this node did not observe the result. That happens if the
+    write arrived in a snapshot, or if another node proposed it first.
     """
 
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody asks of a result
-    """The index of the entry that applied the write; 0 if it was applied before, and only its result is kept."""
+    index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused
+    """The index of the entry that applied the write, or 0 for a stored result of an earlier attempt."""
     revision: int = 0
-    """The revision of the keyspace after it; 0 below the feature level of revisions."""
+    """The keyspace revision after the write, or 0 below feature level 2."""
     effect: Result = None
-    """The effect of a command, or why it had none. If a lease was ended before, only its revision is kept."""
+    """The effect of the command, or the reason why it was rejected."""
     replaced: list[bytes | None] | None = None
     """`Keyspace.replaced` of a put or a transaction that this node has just applied. It saves a read of the history.
     Empty for a delete that has found no key."""
     command_value: bytes | None = None
-    """The value of a command that `keeps_result`. A client may have given its request id to another write, too."""
+    """The command's value if it has `keeps_result`. Used to detect a request id reused for a different write."""
 
 
 class Applied(NamedTuple):
@@ -54,4 +54,4 @@ class Applied(NamedTuple):
     sequence: int
     outcome: Outcome
     result: WriteResult | None = None
-    """None unless the command is applied now."""
+    """The result, or None for a duplicate or expired command."""

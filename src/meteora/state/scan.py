@@ -1,6 +1,6 @@
-"""All of a state, or a range of it, as it is at one index, read page by page on a thread beside the loop.
+"""Consistent scans of all or part of a state, read page by page on a background thread.
 
-A scan keeps RocksDB from removing what it merges meanwhile: whoever has one must go on with it, or close it.
+An open scan keeps RocksDB from deleting tables that compactions replace, so its owner must keep reading or close it.
 """
 
 from collections.abc import Callable, Generator, Iterator
@@ -19,22 +19,22 @@ from meteora.storage.rocks import Rocks
 from meteora.storage.throttle import Throttle
 
 PAGE_BYTES: Final = 256 * 1024
-"""Bytes in memory at a time, beside the record that exceeds them."""
+"""Soft limit on the bytes of records per page."""
 
 PAGE_RECORDS: Final = 1_024
-"""The same if they are small: they are made into something, and what is short must not take long."""
+"""Maximum records per page, which bounds the processing time when records are small."""
 
 Pairs = list[tuple[bytes, bytes]]
 Derive = Callable[[View], Generator[bytes, None, None]]
-"""Yields after each short step of its work, if only an empty piece."""
+"""A generator of bytes from a view. It must yield after each short step, even if the chunk is empty."""
 T = TypeVar("T")
 
 
 class Everything(Iterator[tuple[bytes, bytes]]):
-    """All records of a state at one instant, but for what a long command has written ahead of it."""
+    """A consistent scan of all state records, except those staged by an unfinished long command."""
 
     def __init__(self, database: Rocks, lower: bytes = b"", upper: bytes = END) -> None:
-        """Those with lower <= key < upper."""
+        """Scan the records with lower <= key < upper."""
         self._view = database.view(fills_cache=False)
         pairs: Iterator[tuple[bytes, bytes]] = self._view.scan(lower, upper)
         revisions = decode_revisions(self._view.get(APPLIED_KEY))
@@ -47,17 +47,17 @@ class Everything(Iterator[tuple[bytes, bytes]]):
         return next(self._pairs)
 
     def close(self) -> None:
-        """Let go of the database."""
+        """Release the database view."""
         self._view.close()
 
 
 class Values(Iterator[tuple[bytes, bytes]]):
-    """Keys that begin with a prefix, and their values, at one instant and whatever form the state has."""
+    """A consistent scan of the keys with a prefix and their values, at any feature level."""
 
     def __init__(self, database: Rocks, prefix: bytes, revision: int = 0, leased: LeasedKeys | None = None) -> None:
-        """`revision` is the one to read at; 0: the latest. The iteration raises as `ensure_readable`.
+        """Scan at `revision` (0: latest). Iteration raises the errors of `ensure_readable`.
 
-        Without `leased`, the scan yields the keys that have a lease, and does not count them.
+        Without `leased`, leased keys are included but not counted.
         """
         self._view = database.view()
         self._pairs = self._scanned(prefix, revision, leased)
@@ -86,12 +86,12 @@ class Values(Iterator[tuple[bytes, bytes]]):
         return next(self._pairs)
 
     def close(self) -> None:
-        """Let go of the database."""
+        """Release the database view."""
         self._view.close()
 
 
 class Derived(Iterator[tuple[bytes, bytes]]):
-    """The bytes that a function makes of a state at one instant, as the values of records without keys."""
+    """The bytes that a function generates from a consistent view, as records with empty keys."""
 
     def __init__(self, database: Rocks, derive: Derive) -> None:
         self._view = database.view(fills_cache=False)
@@ -101,7 +101,7 @@ class Derived(Iterator[tuple[bytes, bytes]]):
         return b"", next(self._pieces)
 
     def close(self) -> None:
-        """Let go of the database."""
+        """Close the generator and release the database view."""
         self._pieces.close()
         self._view.close()
 
@@ -110,7 +110,7 @@ Source = Everything | Values | Derived
 
 
 class StateScan:
-    """One scan. To be used by one task; `close` when it is done with."""
+    """A scan for use by a single task, which must call `close` when done."""
 
     def __init__(self, thread: DiskThread, throttle: Throttle, scan: Source, done: Callable[[], object]) -> None:
         """Use `StateDatabase.scan`."""
@@ -120,9 +120,9 @@ class StateScan:
         self._done = done
 
     async def page(self, make: Callable[[Pairs], T], page_records: int = PAGE_RECORDS) -> T:
-        """Return the result of `make` for the next records, from the thread; for none after the end.
+        """Run `make` on the next page of records on the thread and return its result. Past the end, pages are empty.
 
-        Raises `Abandoned` if the state machine calls the scan off, `Corruption` or `DiskFailure`.
+        Raises `Corruption`, `DiskFailure`, or `Abandoned` if the state machine cancels the scan.
         """
         return await self._thread.run(self._page, make, page_records)
 
@@ -140,6 +140,6 @@ class StateScan:
             step()
 
     async def close(self) -> None:
-        """Let go of the state. May be called again."""
+        """Release the scan's view. Safe to call more than once."""
         self._done()
         await self._thread.run(self._scan.close)

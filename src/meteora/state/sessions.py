@@ -1,21 +1,21 @@
-"""Sessions, which make retried writes safe: of all attempts of one write, the state machine applies one.
+"""Client sessions, which make retries safe: the state machine applies at most one attempt of each write.
 
-A client numbers its writes; a session remembers, per client, which numbers were applied. The rules, in this order:
+A client numbers its writes, and its session tracks which sequence numbers were applied. The rules, by priority:
 
-1. Never apply twice.
-2. Never call a write applied that was not.
-3. Where memory does not reach, say so: EXPIRED means not applied now, and unknown whether it was before.
+1. Never apply a write twice.
+2. Never report a write as applied if it was not.
+3. Report EXPIRED if the session no longer knows: the write is skipped, and may or may not have been applied earlier.
 
-A client says with each write which numbers it may still send again, so a session forgets the others, and a number that
-it has forgotten is EXPIRED for ever: only a stray duplicate can still bring it, and nobody waits for the answer. Both
-what one session remembers and how many sessions there are is bounded; what falls out by that is EXPIRED, too.
+Each write carries the lowest sequence number that the client may still retry. The session forgets lower numbers, which
+are EXPIRED from then on. Only a stray duplicate can carry one, and no caller waits for its response. The size and the
+number of sessions are bounded, and writes evicted by these limits are also EXPIRED.
 
-After a session has ever been dropped for room, a client without a session may be an old one. Its retries are EXPIRED
-then. Its first sendings (`Command.retry` false) are applied: this relies on a first sending reaching the log before its
-client's session is dropped, which takes the writes of `MAX_SESSIONS` other clients since.
+Once any session has been evicted, a client without a session may be an evicted one, so its retries are EXPIRED. Its
+first attempts (`Command.retry` false) are applied. This assumes that a first attempt reaches the log before the
+client's session is evicted, which requires writes from `MAX_SESSIONS` other clients.
 
-Rule: everything here is a function of the commands in their order. Replicas that applied the same log have the same
-sessions, whatever restarts they had in between: no clock, no chance.
+Rule: sessions depend only on the sequence of commands, never on clocks or randomness. Replicas that applied the same
+log have the same sessions, regardless of restarts.
 """
 
 import struct
@@ -29,13 +29,14 @@ from meteora.state.kept_results import MAX_RESULTS, KeptResults
 from meteora.state.result import Outcome
 
 MAX_SESSIONS: Final = 100_000
-"""Clients that are remembered, for some 220 bytes each. New ones push out the least recently used."""
+"""Maximum number of sessions, at about 220 bytes each. A new session evicts the least recently used one."""
 
 MAX_WINDOW: Final = 16_384
-"""How far a session's newest write may be ahead of its oldest unfinished one; a bit each, 2 KiB.
+"""Maximum distance between a session's newest write and its oldest unfinished one. At one bit each, 2 KiB.
 
-A node has that many writes pending under one session. If the first of them gets lost on the way to the leader, all
-others may be applied before it is sent again."""
+A node can have this many writes pending in one session. If the first is lost on its way to the leader, all the rest may
+be applied before it is retried.
+"""
 
 SESSION_VERSION: Final = 1
 
@@ -43,29 +44,30 @@ _SESSION: Final = struct.Struct(">BQQQQ")
 
 
 class Session:
-    """Which writes of one client were applied.
+    """The applied sequence numbers of one client.
 
-    Invariants: known_from <= done_through + 1; what lies between the two was applied, done_through + 1 was not; bit i
-    of `above` says whether done_through + 1 + i was, and there are at most `MAX_WINDOW` of them.
+    Invariants: known_from <= done_through + 1. All numbers from known_from to done_through were applied, and
+    done_through + 1 was not. Bit i of `above` is set if done_through + 1 + i was applied. `above` has at most
+    `MAX_WINDOW` bits.
     """
 
     __slots__ = ("above", "born_at", "done_through", "known_from", "last_use")
 
     def __init__(self, known_from: int, done_through: int, born_at: int, last_use: int, above: int) -> None:
         self.known_from = known_from
-        """Below, nothing is remembered."""
+        """The lowest sequence number that the session still tracks."""
         self.done_through = done_through
         self.born_at = born_at
-        """Retries of lower sequences may have been applied in a session that was dropped. 0: there was none."""
+        """Sequence numbers below this may have been applied in an evicted session. 0 if none had been evicted."""
         self.last_use = last_use
-        """When a command of this client came last, counted in turns: how often another client's came next."""
+        """Logical time of this client's last command. The clock ticks when the client differs from the previous one."""
         self.above = above
 
     def judge(self, sequence: int, first_outstanding: int, retry: bool) -> Outcome:
-        """Return how to treat a command. If it is APPLIED, it counts as done after this call."""
+        """Return a command's outcome. If it is APPLIED, the sequence number is marked as done."""
         if sequence == self.done_through + 1 and first_outstanding <= sequence and not self.above:
-            # A shortcut with the same result as the code below: with nothing above, done_through has passed born_at.
-            # Nearly every write comes this way.
+            # Fast path for nearly every write. It is equivalent to the code below, because done_through has passed
+            # born_at when `above` is empty.
             self.done_through = sequence
             self.known_from = max(self.known_from, first_outstanding)
             return Outcome.APPLIED
@@ -82,7 +84,7 @@ class Session:
 
     def _add(self, sequence: int) -> None:
         if sequence - self.done_through > MAX_WINDOW:
-            # Not all skipped sequences were applied, so those below no longer count as known.
+            # Slide the window. Some skipped numbers were never applied, so all lower numbers become unknown.
             self._forget_below(sequence - MAX_WINDOW + 1)
         self.above |= 1 << (sequence - self.done_through - 1)
         self._close_ranks()
@@ -95,19 +97,19 @@ class Session:
             self._close_ranks()
 
     def _close_ranks(self) -> None:
-        """Move done_through up over what is done right above it."""
+        """Advance `done_through` over the consecutive applied numbers that follow it."""
         done = (~self.above & (self.above + 1)).bit_length() - 1
         self.above >>= done
         self.done_through += done
 
     def encode(self) -> bytes:
-        """The record for disk."""
+        """Encode the session as a record."""
         header = _SESSION.pack(SESSION_VERSION, self.known_from, self.done_through, self.born_at, self.last_use)
         return header + self.above.to_bytes((self.above.bit_length() + 7) // 8, "big")
 
 
 def decode_session(record: bytes) -> Session:
-    """The session in a record. Raises `Corruption`."""
+    """Decode a session record. Raises `Corruption`."""
     if len(record) < _SESSION.size or record[0] != SESSION_VERSION:
         raise Corruption(f"{record.hex()} is not a session record that this release can read")
     _, known_from, done_through, born_at, last_use = _SESSION.unpack_from(record)
@@ -115,18 +117,18 @@ def decode_session(record: bytes) -> Session:
 
 
 _new: Final = tuple.__new__
-"""Makes a named tuple of all its fields, in a quarter of the time that its class takes."""
+"""A faster constructor for named tuples. It requires all fields."""
 
 
 class Changes(NamedTuple):
-    """The records that make the sessions on disk equal to those in memory."""
+    """The session changes to write to the database."""
 
     dropped: list[int]
-    """Client ids; to be deleted before the others are put."""
+    """Client ids of evicted sessions. Delete them before writing `records`."""
     records: list[tuple[int, bytes]]
     """Client ids and their records."""
     ever_dropped: bool
-    """Whether any session was dropped, ever."""
+    """Whether any session has ever been evicted."""
 
 
 class Sessions:
@@ -140,24 +142,24 @@ class Sessions:
         max_sessions: int = MAX_SESSIONS,
         results: KeptResults | None = None,
     ) -> None:
-        """From what was stored, in any order."""
+        """Load the stored sessions, which may be in any order."""
         self.results = results or KeptResults()
         self._sessions = OrderedDict(sorted(sessions, key=lambda pair: pair[1].last_use))
         self._latest_client_id = next(reversed(self._sessions), 0)
         self._clock = self._sessions[self._latest_client_id].last_use if self._sessions else 0
         self._ever_dropped = ever_dropped
         self.max_sessions = max_sessions
-        """The same on all replicas."""
+        """The session limit, which must be the same on all replicas."""
         self._touched: dict[int, Session] = {}
         self._touched_last: Session
         self._touched_last_id = 0
         self._dropped: dict[int, None] = {}
 
     def judge(self, command: Command) -> Outcome:
-        """Return how to treat a command with a request id. APPLIED: apply it; it counts as done."""
+        """Return the outcome of a command with a request id. If APPLIED, it is marked done and must be applied."""
         _, client_id, sequence, first_outstanding, retry, _, _, _, _ = command
         if client_id == self._touched_last_id:
-            # Most commands of a batch: their node's own.
+            # Fast path: most commands in a batch use the session of the node that proposed them.
             return self._touched_last.judge(sequence, first_outstanding, retry)
         session = self._sessions.get(client_id)
         if session is None:
@@ -174,7 +176,7 @@ class Sessions:
         return session.judge(sequence, first_outstanding, retry)
 
     def keep_result(self, command: Command, record: bytes) -> None:
-        """Keep the result of a command that was applied, until its client can't ask for it any more."""
+        """Store an applied command's result for retries, and evict results if there are too many."""
         results = self.results
         results.keep(command.client_id, command.sequence, record)
         if results.count > MAX_RESULTS:
@@ -186,7 +188,7 @@ class Sessions:
                     return
 
     def take_changes(self) -> Changes:
-        """Return the sessions that have changed since the last call, each once. Then `results` has their changes."""
+        """Return the sessions changed since the last call, each once. Call `results.take_changes` afterwards."""
         self._forget_finished()
         records = [(client_id, session.encode()) for client_id, session in self._touched.items()]
         changes = _new(Changes, (list(self._dropped), records, self._ever_dropped))
@@ -196,7 +198,7 @@ class Sessions:
         return changes
 
     def _forget_finished(self) -> None:
-        """Forget the results that no client can ask for any more."""
+        """Drop the results of writes that their clients can no longer retry."""
         for client_id, session in self._touched.items():
             self.results.forget_below(client_id, session.known_from)
 

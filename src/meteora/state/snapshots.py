@@ -1,11 +1,11 @@
-"""From a state to a snapshot, and back; on a thread beside the loop, throttled.
+"""Conversion between states and snapshots, on a throttled background thread.
 
-Data, sessions, membership and position are in one column family, so one scan of it is the state at one applied index:
-the one that the scan comes upon.
+Data, sessions, membership and applied index share one column family, so one scan yields the state at the applied index
+that the scan itself reads.
 
-Bounds on the disk, in each case for as long as it takes: a snapshot that is being made or kept takes as much as the
-state does; and a scan keeps RocksDB from removing what it merges meanwhile, which is as much as the state again, at
-most, and what is written. A state that is built takes over the tables of its snapshot.
+Temporary disk usage: a snapshot takes as much space as the state. During the scan, RocksDB also cannot delete tables
+that compactions replace, which costs at most the size of the state again, plus new writes. A state built from a
+snapshot reuses the snapshot's tables.
 """
 
 from collections.abc import Callable
@@ -31,9 +31,9 @@ from meteora.storage.throttle import Throttle
 def write_snapshot(
     throttle: Throttle, database: Rocks, directory: Path, new_table: Callable[[Path], TableWriter]
 ) -> Manifest:
-    """Write what is in `database` now as a snapshot into `directory`, emptied first; blocks, long.
+    """Write a snapshot of `database` into `directory`, which is emptied first. May block for a long time.
 
-    Raises `Abandoned`, `Corruption`, `DiskFull` or `DiskFailure`; then nothing is left of it.
+    Raises `Abandoned`, `Corruption`, `DiskFull` or `DiskFailure` after removing the partial snapshot.
     """
     make_empty(directory)
     scan = Everything(database)
@@ -55,10 +55,10 @@ def write_snapshot(
 def build_state(
     throttle: Throttle, snapshot: Path, manifest: Manifest, target: Path, new_database: Callable[[Path], Rocks]
 ) -> State:
-    """Make a database in `target`, durably, of the snapshot in the directory `snapshot`, which is then no more; blocks.
+    """Build a durable database in `target` from the directory `snapshot`, then remove the snapshot. Blocks.
 
-    Raises `SnapshotDamaged` if it can't be one, `Abandoned`, `DiskFull` or `DiskFailure`; then nothing is left in
-    `target`, and of the snapshot what was not taken over yet.
+    Raises `SnapshotDamaged` for an invalid snapshot, `Abandoned`, `DiskFull` or `DiskFailure`. On failure, `target` is
+    removed, and the snapshot keeps only the tables that were not yet ingested.
     """
     remove(target)
     database = new_database(target)

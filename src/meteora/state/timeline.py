@@ -1,13 +1,13 @@
-"""The times of revisions. The leader reads its clocks into a command, and applying that marks the latest revision.
+"""Revision timestamps. The leader proposes its clock readings, and applying them marks the latest revision.
 
-A mark has two times. The *running time* counts only while there is a leader, by monotonic clocks. It ages the history,
-so no wrong wall clock can shorten or prolong that. The *Unix time* is for people.
+A mark has two times. The *running time* comes from monotonic clocks and advances only while there is a leader. History
+retention uses it, so a wrong wall clock cannot shorten or extend the history. The *Unix time* is for users.
 
     "mclocks"          ->  running time, Unix time of the last command (ms, u64 each)
     "muntimed"         ->  the last revision from before the timeline (u64), if there is one
     "mtime" revision   ->  bytes of history ever recorded, running time, Unix time (u64 each)
 
-Marks before the compacted revision are dropped, and old ones thinned: a day takes 4,500 at most, a year 9,000.
+Marks before the compacted revision are dropped, and old marks are downsampled: a day needs at most 4,500, a year 9,000.
 """
 
 import struct
@@ -27,13 +27,13 @@ MARKS: Final = b"mtime"
 MARKS_END: Final = b"mtimf"
 
 AGE_SHARE: Final = 512
-"""One thinning makes the time of a revision later by this fraction of its age at most."""
+"""Precision of downsampling: one pass delays a revision's timestamp by at most its age divided by this."""
 
 THINNING_MS: Final = 1_000_000
-"""Running time between two thinnings. Each takes a few milliseconds."""
+"""Milliseconds of running time between downsampling passes. Each pass takes a few milliseconds."""
 
 MAX_MARKS: Final = 16_384
-"""Marks that a thinning leaves at most. Only thousands of restarts, or of jumps of a clock, make as many."""
+"""Maximum marks left after downsampling. Only thousands of restarts or clock jumps produce this many."""
 
 _CLOCKS: Final = struct.Struct(">QQ")
 _MARK: Final = struct.Struct(">QQQQ")
@@ -44,7 +44,7 @@ Records = list[tuple[bytes, bytes | None]]
 
 
 class Clocks(NamedTuple):
-    """The leader's clocks at one moment."""
+    """A reading of the leader's clocks."""
 
     running_ms: int = 0
     unix_ms: int = 0
@@ -55,7 +55,7 @@ class Clocks(NamedTuple):
 
 
 class Mark(NamedTuple):
-    """The first moment at which the leader saw a revision as the latest."""
+    """The time at which the leader first saw a revision as the latest."""
 
     revision: int
     recorded_bytes: int
@@ -88,22 +88,22 @@ def first_from(marks: list[Mark], revision: int) -> int:
 
 
 class Timeline:
-    """The marks of one state."""
+    """The revision timestamps of one state."""
 
     def __init__(
         self, clocks: bytes | None = None, untimed: bytes | None = None, records: Iterable[tuple[bytes, bytes]] = ()
     ) -> None:
-        """Take the records under `CLOCKS_KEY`, `UNTIMED_KEY` and `MARKS`. Raises `Corruption`."""
+        """Load the records under `CLOCKS_KEY`, `UNTIMED_KEY` and `MARKS`. Raises `Corruption`."""
         self.untimed = 0 if untimed is None else decode_revision(untimed)
         """The last revision that was written before the timeline began."""
         self.clocks = Clocks() if clocks is None else decode_clocks(clocks)
-        """The last reading."""
+        """The last clock reading."""
         self.marks = [decode_mark(key, record) for key, record in records]
         """Marks in the order of their revisions."""
         self._unix_times: list[int] | None = None
 
     def add(self, clocks: Clocks, revisions: Revisions, recorded_bytes: int) -> Records:
-        """Take a reading of the clocks, and mark the latest revision if it is new."""
+        """Apply a clock reading, and mark the latest revision if it is new. Return the records to write."""
         before, marks = self.clocks, self.marks
         self.clocks = Clocks(max(clocks.running_ms, before.running_ms), clocks.unix_ms)
         self._unix_times = None
@@ -119,7 +119,7 @@ class Timeline:
         return records + [(_key_of(mark), None) for mark in dropped]
 
     def _thin(self) -> list[Mark]:
-        """Drop and return each mark that shares a bucket of time with the next. Buckets widen with their age."""
+        """Drop and return each mark that shares a time bucket with the next one. Buckets widen with age."""
         kept, dropped = [], []
         for (mark, time), (_, next_time) in pairwise(zip(self.marks, self.unix_times(), strict=True)):
             width_bits = max(((self.clocks.running_ms - mark.running_ms) // AGE_SHARE).bit_length() - 1, 0)
@@ -136,8 +136,8 @@ class Timeline:
     def unix_times(self) -> list[int]:
         """Return the Unix time of each mark in milliseconds, in ascending order even if a wall clock has jumped.
 
-        The lead of Unix time over running time can only grow: by the time that the cluster is down. So a mark with less
-        lead than an earlier one, or with more than the last reading, had a wrong clock, and gets that lead instead.
+        The offset of Unix time from running time can only grow, by the cluster's downtime. A mark whose offset is below
+        an earlier mark's or above the last reading's came from a wrong clock, so its offset is clamped.
         """
         if self._unix_times is None:
             last_lead = self.clocks.unix_ms - self.clocks.running_ms

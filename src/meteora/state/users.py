@@ -1,17 +1,20 @@
-"""Users, roles, and the tokens of logged-in users: a part of the replicated state.
+"""The replicated authentication state: users, roles and login tokens.
 
-A change names the revision that it was decided on, and does nothing on another one. So one node decides what makes
-sense (`meteora.server.access.administration`), and tries again if another change was faster. Applying is the same
-everywhere, because it knows neither rules, nor times, nor chance.
+A change carries the auth revision that it was based on, and has no effect at any other revision. The proposing node
+validates the change (`meteora.server.access.administration`) and retries if a concurrent change wins. Applying is
+deterministic, because it involves no validation rules, clocks or randomness.
 
-"um"            ->  whether it is enabled, the revision, the members' secret
-"uu" name       ->  a user: the hash of the password, roles
+"um"            ->  whether authentication is enabled, the auth revision, the members' secret
+"uu" name       ->  a user: password hash, roles
 "ur" name       ->  a role: permissions
-"ut" SHA-256    ->  the token with this digest: whose, and until when
+"ut" SHA-256    ->  the token with this digest: user, expiry time
 
-Invariants: the revision rises with every change but of tokens alone. Tokens are kept as digests, so neither a disk nor
-a log holds one. A user's tokens end with it, and with its password; all of them, when users are not enabled any more:
-that is for applying to see to, because one may be issued between the decision and the change.
+Invariants:
+
+- Every change increments the revision, unless it affects only tokens.
+- Tokens are stored as digests, so neither the database nor the log contains one.
+- Deleting a user or changing their password revokes their tokens, and disabling authentication revokes all tokens. This
+  happens at apply time, because a token may be issued after the change was proposed.
 """
 
 import json
@@ -27,22 +30,22 @@ USERS_VERSION: Final = 1
 USERS_PREFIX: Final = b"u"
 
 ROOT: Final = "root"
-"""The role, and the user, that may do everything."""
+"""The name of the superuser and of the role with all permissions."""
 
 MAX_NAME_CHARACTERS: Final = 128
 """Longest name of a user or a role."""
 
 SECRET_BYTES: Final = 32
-"""Of what members know one another by."""
+"""Bytes of the secret that members use to authenticate each other."""
 
 FROM_KEY: Final = b"\x00"
-"""As the end of a range: there is none."""
+"""The range end that means no upper bound."""
 
 META_KEY: Final = b"um"
-"""Whose record holds the members' secret."""
+"""Key of the record with the enabled flag, the auth revision and the members' secret."""
 
 BCRYPT_PREFIX: Final = "$2"
-"""The beginning of the only kind of hash that etcd can check."""
+"""The prefix of bcrypt hashes, the only kind that etcd can verify."""
 
 _USER_PREFIX: Final = b"uu"
 _ROLE_PREFIX: Final = b"ur"
@@ -61,9 +64,9 @@ _ACCESSES: Final = {access.value: access for access in (Access.READ, Access.WRIT
 
 
 class Permission(NamedTuple):
-    """Access to the keys from `key` up to and without `range_end`.
+    """Access to the keys from `key` up to but excluding `range_end`.
 
-    With no end only to `key`, with `FROM_KEY` as the end to all from there on.
+    An empty `range_end` covers only `key`, and `FROM_KEY` covers all keys from `key` on.
     """
 
     access: Access
@@ -72,48 +75,48 @@ class Permission(NamedTuple):
 
 
 class Role(NamedTuple):
-    """The permissions of the role; the role named `ROOT` may do everything."""
+    """A set of permissions. The role named `ROOT` has all permissions."""
 
     permissions: tuple[Permission, ...] = ()
 
 
 class User(NamedTuple):
-    """One who may log in."""
+    """A user account."""
 
     password_hash: str
-    """With all that is needed to check it, but the password; empty if there is none, and so no way in."""
+    """The password hash with its salt and parameters. Empty if the user cannot log in with a password."""
     roles: tuple[str, ...] = ()
 
 
 class Token(NamedTuple):
-    """One login."""
+    """The owner and expiry time of a login token."""
 
     user: str
     expires_at_ms: int
-    """Since the epoch."""
+    """Expiry time in milliseconds since the Unix epoch."""
 
 
 class Change(NamedTuple):
     """New values of users, roles and tokens; None removes one."""
 
     revision: int
-    """It is made if the revision is still this one."""
+    """The expected auth revision. The change applies only if it still matches."""
     users: Mapping[str, User | None] = {}
     roles: Mapping[str, Role | None] = {}
     tokens: Mapping[bytes, Token | None] = {}
-    """By the SHA-256 of the token."""
+    """Tokens by SHA-256 digest."""
     enabled: bool | None = None
-    """None: as it is."""
+    """Whether to enable or disable authentication. None leaves it unchanged."""
     secret: bytes = b""
-    """By which members know one another from now on; empty: as before."""
+    """The new secret that members use to authenticate each other. Empty leaves it unchanged."""
 
     @property
     def is_of_tokens_alone(self) -> bool:
-        """Whether it leaves alone what may be done."""
+        """Whether the change affects only tokens."""
         return not (self.users or self.roles or self.secret) and self.enabled is None
 
     def encode(self) -> bytes:
-        """As it stands in a command."""
+        """Encode the change as a command value."""
         fields = {
             "version": USERS_VERSION,
             "revision": self.revision,
@@ -127,7 +130,7 @@ class Change(NamedTuple):
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """The change in a command. Raises `Corruption`."""
+        """Decode a command value. Raises `Corruption`."""
         try:
             fields = _checked(parsed(data))
             enabled = fields["enabled"]
@@ -147,31 +150,34 @@ class Change(NamedTuple):
 
 
 class Users:
-    """All of it, in memory. There is one of these for as long as a node runs: its content changes."""
+    """The in-memory authentication state. A node keeps one instance for its lifetime and updates it in place."""
 
     def __init__(self) -> None:
         self.is_enabled = False
-        """Whether who is not logged in may do nothing."""
+        """Whether authentication is enabled."""
         self.revision = 0
         self.secret = b""
-        """Known to members only. Empty until it was enabled first."""
+        """The secret shared by members only. Empty until authentication is first enabled."""
         self.users: dict[str, User] = {}
         self.roles: dict[str, Role] = {}
         self.tokens: dict[bytes, Token] = {}
 
     def become(self, other: "Users") -> None:
-        """Take over all that another one holds."""
+        """Replace this object's content with that of `other`."""
         self.is_enabled, self.revision, self.secret = other.is_enabled, other.revision, other.secret
         self.users, self.roles, self.tokens = other.users, other.roles, other.tokens
 
     def load(self, pairs: Iterable[tuple[bytes, bytes]]) -> Self:
-        """Add what was stored. Raises `Corruption`."""
+        """Load stored records. Raises `Corruption`."""
         for key, record in pairs:
             take_record(self, key, record)
         return self
 
     def apply(self, change: Change) -> list[tuple[bytes, bytes | None]] | None:
-        """Make the change: the records to store, None for those to remove. None if the revision is another one."""
+        """Apply a change and return the records to write, where a None value means deletion.
+
+        Return None if the change's revision does not match.
+        """
         if change.revision != self.revision:
             return None
         change = change._replace(tokens={**self._ending(change), **change.tokens})
@@ -185,7 +191,7 @@ class Users:
         return list(self._records(change))
 
     def without_late_renewals(self, change: Change) -> Change:
-        """Return a change that shortens no token. A node that was cut off does not know the renewals of others."""
+        """Drop renewals that would shorten a token's life. A partitioned node may have missed newer renewals."""
         tokens = {
             digest: token
             for digest, token in change.tokens.items()
@@ -194,7 +200,7 @@ class Users:
         return change._replace(tokens=tokens)
 
     def _ending(self, change: Change) -> dict[bytes, Token | None]:
-        """The tokens that end with a change, whether or not it names them."""
+        """Return the tokens that a change implicitly revokes."""
         if change.enabled is False:
             return dict.fromkeys(self.tokens)
         losing = {name for name, user in change.users.items() if self._loses_password(name, user)}
@@ -205,7 +211,7 @@ class Users:
         return known is not None and (user is None or user.password_hash != known.password_hash)
 
     def has(self, change: Change) -> bool:
-        """Whether all is as a change would have it."""
+        """Return whether the state already reflects a change, ignoring its secret."""
         return (
             all(self.users.get(name) == user for name, user in change.users.items())
             and all(self.roles.get(name) == role for name, role in change.roles.items())
@@ -251,14 +257,14 @@ def unknown_to_etcd(users: Mapping[str, User]) -> list[str]:
 
 
 def with_secret(record: bytes, secret: bytes) -> bytes:
-    """The record at `META_KEY`, with another secret; as it is if users are not enabled. Raises `Corruption`."""
+    """Return the `META_KEY` record with a new secret, or unchanged if auth is disabled. Raises `Corruption`."""
     users = Users()
     take_record(users, META_KEY, record)
     return _meta_record(users, secret) if users.is_enabled else record
 
 
 def enables_users(record: bytes | None) -> bool:
-    """Return whether a state with this record at `META_KEY`, if any, needs a login. Raises `Corruption`."""
+    """Return whether this `META_KEY` record, if any, has authentication enabled. Raises `Corruption`."""
     users = Users()
     if record is not None:
         take_record(users, META_KEY, record)

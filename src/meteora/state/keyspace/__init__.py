@@ -1,1 +1,1 @@
-"""The keys of the store with their revisions: each change raises the revision, and old revisions can be read."""
+"""The multi-version keyspace: writes increase the revision, and old revisions remain readable."""

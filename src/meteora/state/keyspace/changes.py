@@ -1,12 +1,12 @@
-"""How the log changes the keyspace: each command that changes a key makes a revision.
+"""The write path of the keyspace: each command that changes a key creates a revision.
 
 Rules:
 
-- A key changes at most once in a revision.
-- All that a command reads is the state before it. So a command over a range has a write of its own: a scan sees what is
-  in the database, and not what waits to be written.
-- Memory use does not grow with the keys of a long command (see `meteora.state.keyspace.staging`).
-- Everything here is a function of the commands in their order. Caches only save reads.
+- A key changes at most once per revision.
+- A command reads only the state that precedes it. Scans see the database but not the pending batch, so a range command
+  needs its own write.
+- Memory use does not grow with the number of keys in a long command (see `meteora.state.keyspace.staging`).
+- Results depend only on the sequence of commands. Caches only save reads.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -44,17 +44,17 @@ from meteora.state.keyspace.records import (
 from meteora.state.keyspace.transaction import Delete, Put, Read, Transaction, taken
 
 LONG_KEYS: Final = 1_000
-"""Keys that a command reads or changes on the event loop at most: some milliseconds. With more, it is a long one."""
+"""Maximum keys that a command reads or changes on the event loop (a few ms). A *long* command exceeds this."""
 
 PAGE_KEYS: Final = 2_000
-"""Keys of a lease that are looked up at once."""
+"""Attached keys looked up per page when a lease is revoked or expires."""
 
-# As in `meteora.state.command`: half the time of a class's own constructor.
+# Twice as fast as the class constructor (see `meteora.state.command`).
 _new = tuple.__new__
 
 
 class Keyspace:
-    """The keys of one state, as the log changes them. Call `begin`, then change keys, then `finish`."""
+    """The writable keyspace of one state. Call `begin`, then change keys, then call `finish`."""
 
     def __init__(
         self,
@@ -64,15 +64,15 @@ class Keyspace:
         leases: Mapping[int, Lease] | None = None,
         attached: Iterable[tuple[bytes, int]] = (),
     ) -> None:
-        """`revision` is that of the state, `compacted_revision` the oldest one that can be read.
+        """Start at `revision`, with `compacted_revision` as the oldest readable revision.
 
-        `attached` is what `attached_keys` yields, for a state that has leases.
+        `attached` is the output of `attached_keys`, if the state has leases.
         """
         self.revision = revision
         self.compacted_revision = compacted_revision
         self.versions = LatestVersions(records)
         self.deletions = 0
-        """About how many records were deleted since the node started: scans pass them until they are merged."""
+        """Approximate records deleted since the node started. Their tombstones slow scans until compacted."""
         self.puts = 0
         """Puts since the node started."""
         self.history = History()
@@ -83,13 +83,13 @@ class Keyspace:
         """For each operation of the last put or transaction: the version of the single key that it replaced."""
         self._batch: Batch
         self._number = 0
-        """Of the next change in this revision."""
+        """Position of the next change within the current revision."""
         self._is_long = False
 
     def begin(self, batch: Batch, keys: Iterable[bytes], step: Callable[[], None] | None = None) -> None:
-        """Put what follows into `batch`. `keys` has each single key that it looks at or changes.
+        """Direct subsequent changes to `batch`. `keys` must include every single key that they read or change.
 
-        `step` makes it one long command, and is called now and then.
+        Pass `step` for a long command. It is called periodically.
         """
         self._batch = batch
         self._is_long = step is not None
@@ -105,14 +105,14 @@ class Keyspace:
             self.versions.forget()
 
     def put(self, key: bytes, value: bytes) -> int:
-        """Give a key a value, and no lease. Returns the revision that this made."""
+        """Set a key's value, without a lease. Return the new revision."""
         self.revision += 1
         self._number = 0
         self.replaced = [self._put(key, value, 0)]
         return self.revision
 
     def delete(self, key: bytes) -> int:
-        """Delete a key. Returns the revision that this made; 0 if there is no such key."""
+        """Delete a key. Return the new revision, or 0 if the key does not exist."""
         record = self.versions.recent[key]
         if record is None:
             return 0
@@ -122,7 +122,7 @@ class Keyspace:
         return self.revision
 
     def transact(self, transaction: Transaction) -> Effect | Refusal:
-        """Do what a transaction asks for, all of it or nothing."""
+        """Apply a transaction atomically."""
         compares = Compares(self.versions, self.revision, self.compacted_revision, is_bounded=self.is_bounded)
         operations = taken(transaction, compares.succeeds)
         refusal = self._refusal(operations, compares)
@@ -149,9 +149,9 @@ class Keyspace:
         return _new(Effect, (self.revision, tuple(compares.branches), self._number, tuple(changes_before)))
 
     def copy(self, copied: CopiedKeys) -> None:
-        """Take over keys as another store has them, and its revision. There is no history of them.
+        """Import keys and the revision from another store, without history.
 
-        Those that are there already were copied before.
+        Existing keys were copied earlier and are skipped.
         """
         self.revision = self.compacted_revision = copied.revision
         for key, value, mod_revision, create_revision, version, lease in copied.pairs:
@@ -167,7 +167,7 @@ class Keyspace:
             self.versions.replace(key, new)
 
     def _refusal(self, operations: list[Put | Delete | Read], compares: Compares) -> Refusal | None:
-        """Return why operations can't take place, if so. As in etcd, the refusal of a put comes before a read's."""
+        """Return the reason to reject the operations, if any. As in etcd, put errors precede read errors."""
         of_put = None
         for operation in operations:
             if isinstance(operation, Put):
@@ -185,9 +185,9 @@ class Keyspace:
         return Refusal.NO_LEASE if has_no_lease else None
 
     def end_lease(self, lease: int) -> Effect | None:
-        """End a lease and delete its keys, all in one revision; None if there is no such lease.
+        """Remove a lease and delete its keys in one revision. Return None if the lease does not exist.
 
-        It has a write of its own, like a command over a range.
+        Like a range command, this needs its own write.
         """
         if not self.leases.end(lease):
             return None
@@ -233,7 +233,7 @@ class Keyspace:
         self.versions.unwritten_values[record_key] = value
 
     def _delete_range(self, operation: Delete, deleted: Covered) -> None:
-        """Delete the keys of a range that are still there after the ranges in `deleted`."""
+        """Delete the keys of a range, skipping the ranges already in `deleted`."""
         recent = self.versions.recent
         for lower, upper in deleted.add(operation.key, operation.end):
             if self._is_long:
@@ -267,7 +267,7 @@ class Keyspace:
                 self.versions.step()
 
     def _delete(self, key: bytes, record: bytes, *, is_removed: bool = False) -> None:
-        """Delete a key, given its latest version, which may be removed already."""
+        """Delete a key, given its latest version. `is_removed` means that a range deletion covers its record."""
         if not is_removed:
             self._batch.delete(LATEST + key)
         if lease := lease_of(record):
@@ -291,7 +291,7 @@ class Keyspace:
 
 
 def refusal_of_reads(operations: list[Put | Delete | Read], revision: int, compacted_revision: int) -> Refusal | None:
-    """Return the refusal of the first read whose revision is not there, if any."""
+    """Return the refusal for the first read at a future or compacted revision, if any."""
     for operation in operations:
         if isinstance(operation, Read) and operation.revision > 0:
             if operation.revision > revision:
@@ -302,6 +302,6 @@ def refusal_of_reads(operations: list[Put | Delete | Read], revision: int, compa
 
 
 def _only_records(records: Records, record_keys: list[bytes]) -> list[bytes | None] | None:
-    """The records under these record keys, if there are no others between them."""
+    """Return the records under `record_keys`, or None unless they are exactly the records in their range."""
     found = list(islice(records.scan(record_keys[0], record_keys[-1] + b"\x00"), len(record_keys) + 1))
     return [record for _, record in found] if [record_key for record_key, _ in found] == record_keys else None

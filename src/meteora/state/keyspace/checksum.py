@@ -1,7 +1,7 @@
-"""A checksum of all keys at one revision, by which programs compare the members.
+"""A checksum of all keys at one revision, which tools use to compare members.
 
-It covers what clients can read: keys, values, revisions, versions and leases. So it is the same on all members, however
-each has its records on disk.
+It covers only client-visible data: keys, values, revisions, versions and leases. It is therefore the same on all
+members, regardless of their disk layout.
 """
 
 import struct
@@ -17,11 +17,11 @@ _PAIR: Final = struct.Struct(">IIQQQq")
 
 
 def checksum_at(view: View, revision: int) -> int:
-    """Return the CRC-32 of all pairs at a revision, which the view has and keeps; blocks."""
+    """Return the CRC-32 of all pairs at a revision, which must be readable in the view. Blocks."""
     checksum = 0
     for key, version, value in Reading(view, Query(FROM_KEY, FROM_KEY, revision)):
         mod_revision, create_revision, count, _, lease, _ = version
         head = _PAIR.pack(len(key), len(value), mod_revision, create_revision, count, lease)
         checksum = crc32(value, crc32(key, crc32(head, checksum)))
-    # etcd's tools take 0 for a missing hash.
+    # etcd's tools treat 0 as a missing hash.
     return checksum or 1

@@ -1,11 +1,12 @@
-"""Removes the history that nobody can read any more: all that only revisions before the compacted one need.
+"""History compaction, which removes data that only revisions before the compacted revision need.
 
-The changes of the compacted revision itself stay, because a watch may begin there. From feature level 3 on a compaction
-is *full*: it removes the versions that these changes replaced, so a store can free the space of its last delete.
+The changes of the compacted revision itself are kept, because a watch may start there. Since feature level 3, a
+compaction is *full*: it also removes the versions that these changes replaced, so the space of the last delete can be
+freed.
 
-The records of earlier changes go at once, by range. A sweep removes the rest, a page with each entry that is applied:
-marks of deletions, replaced large values, and the old versions in the changes of the compacted revision. So all
-replicas hold the same records at the same index.
+Earlier change records are removed immediately with a range deletion. A sweep removes the rest: deletion markers,
+replaced large values, and the old versions in the changes of the compacted revision. It processes one page per applied
+entry, so all replicas hold the same records at the same index.
 """
 
 from itertools import islice
@@ -31,53 +32,53 @@ from meteora.state.keyspace.records import (
 )
 
 PAGE_RECORDS: Final = 500
-"""Records that a sweep looks at with one entry: some 0.5 ms."""
+"""Records that a sweep examines per entry: about 0.5 ms."""
 
 PAGE_CHANGE_RECORDS: Final = 8
-"""Records of changes that a sweep rewrites with one entry: up to 3 ms."""
+"""Change records that a sweep rewrites per entry: up to 3 ms."""
 
 _REVISION_BYTES: Final = 8
 
 
 class Sweep(NamedTuple):
-    """How far a sweep has come."""
+    """The progress of a sweep."""
 
     compacted_revision: int
-    """It removes what only earlier revisions need."""
+    """The sweep removes data that only revisions before this one need."""
     next_key: bytes = DELETED
-    """The record to go on with. Marks of deletions come first, then large values, then changes."""
+    """The record key to resume at. Deletion markers come first, then large values, then changes."""
 
     def encode(self) -> bytes:
-        """The sweep's record."""
+        """Encode the sweep as a record."""
         return encode_revision(self.compacted_revision) + self.next_key
 
 
 def decode_sweep(record: bytes) -> Sweep:
-    """The sweep in a record. Raises `Corruption`."""
+    """Decode a sweep record. Raises `Corruption`."""
     if len(record) <= _REVISION_BYTES:
         raise Corruption(f"{record.hex()} is not a sweep")
     return Sweep(decode_revision(record[:_REVISION_BYTES]), record[_REVISION_BYTES:])
 
 
 def remove_changes(records: Records, batch: Batch, compacted_revision: int) -> None:
-    """Remove the records of changes that have none of this revision, nor of later ones."""
+    """Remove the change records that contain only changes before `compacted_revision`."""
     kept = _first_kept(records, compacted_revision)
     if kept != CHANGES:
         batch.delete_range(CHANGES, kept)
 
 
 def _first_kept(records: Records, compacted_revision: int) -> bytes:
-    """Return the key of the last record of changes that begins at or before the revision's first change."""
+    """Return the key of the last change record that starts at or before the revision's first change."""
     return next(records.scan(CHANGES, changes_key(compacted_revision, 1), backwards=True), (CHANGES, b""))[0]
 
 
 def is_large_revision(records: Records, revision: int) -> bool:
-    """Return whether the changes of a revision take several records."""
+    """Return whether the changes of a revision span several records."""
     return next(records.scan(changes_key(revision, 1), changes_key(revision + 1, 0)), None) is not None
 
 
 def history_bytes_before(records: Records, revision: int) -> int:
-    """Return how much history was recorded before a revision, with what shares a record with it."""
+    """Return the bytes of history written before a revision, rounded up to a record boundary."""
     for _, record in records.scan(CHANGES, changes_key(revision, 0), backwards=True):
         return decode_history_bytes(record)
     return 0
@@ -86,7 +87,7 @@ def history_bytes_before(records: Records, revision: int) -> int:
 def sweep_page(
     records: Records, batch: Batch, sweep: Sweep, revision: int, compacted_revision: int, *, is_full: bool
 ) -> Sweep | None:
-    """Sweep the next records of the state, which has these revisions. Return how far that is; None at the end."""
+    """Sweep the next page of records. Return the new progress, or None when nothing is left to sweep."""
     next_key: bytes | None = sweep.next_key
     if sweep.next_key < CHANGES:
         next_key = _remove_page(records, batch, sweep.next_key, sweep.compacted_revision + is_full, revision)
@@ -98,8 +99,11 @@ def sweep_page(
 
 
 def _remove_page(records: Records, batch: Batch, first_key: bytes, kept_revision: int, revision: int) -> bytes | None:
-    """Remove marks and large values that revisions before `kept_revision` have left. Return the next key."""
-    # No other kind of record lies between the two.
+    """Remove a page of the deletion markers and large values that became obsolete before `kept_revision`.
+
+    Return the next key, or None at the end.
+    """
+    # No other kind of record sorts between deletion markers and garbage records.
     end = garbage_key(kept_revision, b"")
     latest = encode_revision(revision)
     found = (pair for pair in records.scan(first_key, end) if not is_ahead(pair[0], latest))

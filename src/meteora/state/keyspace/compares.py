@@ -1,6 +1,6 @@
-"""Decides whether the compares of a transaction are true, within limits on the work.
+"""Evaluation of a transaction's compares, with limits on the work.
 
-All replicas must agree, so other limits need another feature level.
+All replicas must agree, so changing a limit requires a new feature level.
 """
 
 from itertools import islice
@@ -11,14 +11,16 @@ from meteora.state.keyspace.records import decode_deleted, decode_version, delet
 from meteora.state.keyspace.transaction import Compare, Relation, Target, Transaction
 
 MAX_KEYS: Final = 1_000_000
-"""Compared keys after which a transaction begins no further range: some seconds. One range may have any number."""
+"""Compared keys (a few seconds of work) after which a transaction may not start another range. A single range is not
+limited.
+"""
 
 MAX_VALUES_BYTES: Final = 64 << 20
-"""Bytes of long values that a transaction compares or keeps: enough to do both with the longest value."""
+"""Maximum bytes of large values that a transaction compares or keeps: enough to do both with the largest value."""
 
 
 class Compares:
-    """The compares of one transaction. Their results mean nothing once `is_exceeded`."""
+    """The compares of one transaction. The results are invalid once `is_exceeded` is set."""
 
     def __init__(self, versions: LatestVersions, revision: int, compacted_revision: int, *, is_bounded: bool) -> None:
         self._versions = versions
@@ -31,13 +33,13 @@ class Compares:
         """The results of `succeeds`, in order."""
 
     def succeeds(self, transaction: Transaction) -> bool:
-        """Return whether all compares of a transaction are true, without those of nested ones."""
+        """Return whether all compares of a transaction are true, ignoring nested transactions."""
         holds = all(self._is_true(compare) for compare in transaction.compares)
         self.branches.append(holds)
         return holds
 
     def _is_true(self, compare: Compare) -> bool:
-        """Return whether a compare holds for its key, or for every key of its range; `recent` has its single key."""
+        """Return whether a compare holds for its key, which must be in `recent`, or for its whole range."""
         if not compare.end:
             return self._holds(compare, compare.key, self._versions.recent[compare.key])
         if self._is_bounded and self._keys > MAX_KEYS:
@@ -53,7 +55,7 @@ class Compares:
         return self._keys > before or self._holds(compare, compare.key, None)
 
     def count_value(self, record: bytes | None) -> None:
-        """Count the value of a version before the transaction reads it."""
+        """Charge a large value against `MAX_VALUES_BYTES` before the transaction reads it."""
         if self._is_bounded and record is not None and not is_inline(record):
             self._values_bytes += decode_version(record).apart_bytes
             self.is_exceeded |= self._values_bytes > MAX_VALUES_BYTES
@@ -66,12 +68,12 @@ class Compares:
         return not self.is_exceeded and _holds(compare, key, record, self._versions)
 
     def _last_deletion(self, key: bytes, given: int) -> int:
-        """Return a revision that stands to `given` as the key's last deletion does, or a later compaction."""
+        """Return a revision that compares with `given` like max(key's last deletion, compacted revision)."""
         self._versions.step()
         first, found = max(given, self._compacted_revision + 1), self._compacted_revision
         if first <= self._revision:
             marks = self._versions.records.scan(deleted_key(key, first), deleted_key(key, self._revision + 1))
-            # A second mark is above `given`, as all later ones are.
+            # Two markers are enough: the second and all later ones are greater than `given`.
             for mark, _ in islice(marks, 2):
                 found = decode_deleted(mark)[1]
         return found

@@ -1,12 +1,12 @@
-"""Commands that make a keyspace a copy of another store with revisions, such as an etcd.
+"""Commands that copy another multi-version store, such as etcd, into the keyspace.
 
-The copy begins with the keys as they are at one revision of the other store. Each key keeps its own revisions and its
-version. Then the copy repeats all later revisions, one by one. So a revision means the same in both stores, and clients
-can change from one to the other with the revisions that they remember.
+The copy starts with the keys at one revision of the source. Each key keeps its revisions and its version. All later
+revisions are then replayed one by one. Revisions therefore match in both stores, and remain valid for clients that
+switch over.
 
-Numbers are big-endian. The value of `COPY_KEYS` is the revision (u64), and for each key its mod revision, create
-revision and version (u64 each), lease (i64), the lengths of key and value (u32 each), key and value. That of
-`COPY_REVISIONS` is the first revision (u64), and for each revision the length (u32) of a transaction, and this.
+Numbers are big-endian. The value of `COPY_KEYS` is the revision (u64), then for each key: mod revision, create revision
+and version (u64 each), lease (i64), key length and value length (u32 each), key, value. The value of `COPY_REVISIONS`
+is the first revision (u64), then for each revision a length (u32) and a transaction.
 """
 
 import struct
@@ -22,7 +22,7 @@ _LENGTH: Final = struct.Struct(">I")
 
 
 class CopiedPair(NamedTuple):
-    """A key as another store has it."""
+    """A key-value pair with its metadata from the source store."""
 
     key: bytes
     value: bytes
@@ -33,13 +33,13 @@ class CopiedPair(NamedTuple):
 
 
 class CopiedKeys(NamedTuple):
-    """Keys as they are at one revision of another store: all of them, or a part."""
+    """Some or all keys of the source store at one revision."""
 
     revision: int
     pairs: tuple[CopiedPair, ...]
 
     def problem(self) -> str:
-        """Return why no store can have such keys; empty if one can."""
+        """Return why the keys are invalid, or an empty string if they are valid."""
         for each in self.pairs:
             if not each.key or each.version < 1 or not 1 <= each.create_revision <= each.mod_revision <= self.revision:
                 return (
@@ -61,10 +61,10 @@ class CopiedRevisions(NamedTuple):
 
     first_revision: int
     transactions: tuple[Transaction, ...]
-    """Puts and deletes of single keys, which always take place."""
+    """One transaction per revision, with unconditional puts and deletes of single keys."""
 
     def problem(self) -> str:
-        """Return why no store can have such revisions; empty if one can."""
+        """Return why the revisions are invalid, or an empty string if they are valid."""
         for compares, changes, others in self.transactions:
             are_plain = all(isinstance(each, Put) or (isinstance(each, Delete) and not each.end) for each in changes)
             if compares or others or not are_plain or may_change_twice(Transaction((), changes, ())):
@@ -120,7 +120,7 @@ def decode_copied_revisions(value: bytes) -> CopiedRevisions:
 
 
 def _checked(copied: _Copied) -> _Copied:
-    """Raises `Corruption`."""
+    """Return `copied`, or raise `Corruption` if it is invalid."""
     if problem := copied.problem():
         raise Corruption(problem)
     return copied

@@ -1,10 +1,10 @@
-"""Counts the keys of ranges, from an earlier count where that is less work than to pass all keys.
+"""Key counts for ranges, derived from a cached count when that is cheaper than a full scan.
 
-Each page of a list says how many keys are left, and programs list or count the same ranges again and again. So a count
-follows from that of an earlier key at the same revision, by the keys between the two. Or it follows from that of the
-same range at another revision, by the changes between the two.
+Each page of a list reports the number of remaining keys, and clients list or count the same ranges repeatedly. A count
+can be derived in two ways: from an earlier start key at the same revision, by subtracting the keys in between, or from
+the same range at another revision, by replaying the changes in between.
 
-Called by all threads that read.
+All reader threads share the cache.
 """
 
 from bisect import bisect_left, bisect_right, insort
@@ -18,20 +18,20 @@ from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import is_in_range
 
 MAX_COUNTS: Final = 1_000
-"""Counts that are kept."""
+"""Maximum number of cached counts."""
 
 MAX_BOUNDS_BYTES: Final = 1_024
-"""Longer keys are not worth their memory."""
+"""Maximum combined bytes of a cached range's bounds. Longer bounds are not worth the memory."""
 
 KEYS_IN_CHANGE: Final = 4
-"""Keys that a count passes in the time that it takes to read one change."""
+"""Number of keys that can be counted in the time needed to read one change."""
 
 FIRST_PASSED_KEYS: Final = 2_048
-"""Keys that a count passes on its way from an earlier key, before it looks whether fewer are left in its own range."""
+"""Keys to count from an earlier start key before checking whether the requested range is cheaper to count."""
 
 
 class RangeAt(NamedTuple):
-    """A range at a revision. In this order the pages of one list are neighbours."""
+    """A range at a revision. The field order makes the pages of one list sort next to each other."""
 
     end: bytes
     revision: int
@@ -39,19 +39,19 @@ class RangeAt(NamedTuple):
 
 
 class Counts:
-    """The numbers of keys of some ranges. They never change, since each is at one revision."""
+    """A cache of key counts for ranges. A count never becomes stale, because it is for a fixed revision."""
 
     def __init__(self) -> None:
         self._counts: dict[RangeAt, int] = {}
-        """The oldest first."""
+        """The cached counts, oldest first."""
         self._sorted: list[RangeAt] = []
-        """Ascending. Several clients may read one list at one revision, each at its own page."""
+        """The cached ranges, sorted. Several clients may be on different pages of one list at one revision."""
         self._last: dict[tuple[bytes, bytes], RangeAt] = {}
         """For each range the entry that was added last."""
         self._lock = Lock()
 
     def count(self, view: View, revisions: Revisions, wanted: RangeAt) -> int:
-        """Return the number of keys of a range, whose revision the view keeps."""
+        """Return the number of keys in a range. Its revision must be readable in the view."""
         end, revision, key = wanted
         past = 0 if revision == revisions.latest else revision
         with self._lock:
@@ -72,14 +72,14 @@ class Counts:
         return count
 
     def estimate(self, revisions: Revisions, key: bytes, end: bytes) -> int:
-        """Return the last count of a range, at any revision that is kept; 0 if there is none."""
+        """Return the last cached count of a range, or 0 if there is none or its revision is compacted."""
         with self._lock:
             known = self._last.get((key, end))
             return 0 if known is None or known.revision < revisions.compacted else self._counts[known]
 
     def add(self, revisions: Revisions, wanted: RangeAt, count: int) -> None:
-        """Keep the number of keys of a range."""
-        # While another store is copied, keys come without a new revision.
+        """Cache the number of keys in a range."""
+        # While another store is being copied, keys are added without a new revision.
         if len(wanted.key) + len(wanted.end) > MAX_BOUNDS_BYTES or revisions.latest == revisions.compacted:
             return
         with self._lock:
@@ -95,7 +95,7 @@ class Counts:
 
 
 def _rest(view: View, first_key: bytes, wanted: RangeAt, past: int, count: int) -> int:
-    """Return the count of a range from that of an earlier key. The work grows with the smaller of the two parts."""
+    """Derive a range's count from the count at an earlier start key. The cost grows with the smaller part."""
 
     def keys_in(key: bytes, end: bytes, limit: int) -> int:
         return sum([len(page) for page in pages_of(view, key, end, past, frozenset(), limit=limit)])
@@ -109,7 +109,7 @@ def _rest(view: View, first_key: bytes, wanted: RangeAt, past: int, count: int) 
 
 
 def _moved(view: View, revisions: Revisions, wanted: RangeAt, revision: int, count: int) -> int | None:
-    """Return the count of a range from its count at another revision; None if too much has changed between."""
+    """Derive a range's count from its count at another revision. Return None if that is too costly or impossible."""
     first, last = min(revision, wanted.revision), max(revision, wanted.revision)
     left = count // KEYS_IN_CHANGE
     if first < revisions.compacted or last > revisions.latest or last - first > left:

@@ -6,11 +6,11 @@ from meteora.state.keyspace.records import latest_key, latest_range
 
 
 class Covered:
-    """The record keys of the latest versions of some ranges."""
+    """A union of ranges, expressed in `LATEST` record keys."""
 
     def __init__(self) -> None:
         self._bounds: list[bytes] = []
-        """Lower and upper bounds in turn, ascending."""
+        """Alternating lower and upper bounds, in ascending order."""
 
     def add(self, key: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
         """Add a range, and return the lower and upper bounds of its new parts, ascending."""

@@ -1,33 +1,33 @@
-"""The database as the keyspace uses it."""
+"""The database interfaces that the keyspace needs."""
 
 from collections.abc import Callable, Iterator, Sequence
 from typing import Protocol
 
 
 class Batch(Protocol):
-    """Changes of the database, all of which are written or none."""
+    """A set of database changes that is written atomically."""
 
     @property
     def put(self) -> Callable[[bytes, bytes], None]:
-        """Adds a record: called with its key and its value."""
+        """The function that adds a record, given its key and value."""
 
     @property
     def delete(self) -> Callable[[bytes], None]:
-        """Removes a record: called with its key."""
+        """The function that removes a record, given its key."""
 
     @property
     def delete_range(self) -> Callable[[bytes, bytes], None]:
-        """Removes the records with lower <= key < upper."""
+        """The function that removes the records with lower <= key < upper."""
 
 
 class Records(Protocol):
-    """The database, as it was when the last batch was written."""
+    """Read access to the database as of the last written batch."""
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The records under `keys`, in their order."""
+        """Return the records under `keys`, in the same order."""
 
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """The records with lower <= key < upper, ascending or descending."""
+        """Yield the records with lower <= key < upper, ascending or descending."""
 
 
 class Database(Records, Protocol):

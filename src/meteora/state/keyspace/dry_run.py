@@ -1,4 +1,4 @@
-"""Finds what a transaction that only reads comes to, without the log."""
+"""Evaluation of read-only transactions without going through the log."""
 
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
@@ -11,24 +11,24 @@ from meteora.state.keyspace.transaction import Reach, Transaction, taken
 from meteora.state.keyspace.views import QueryView
 
 RANGE_STEPS: Final = 200
-"""Steps that a compared range counts for, because its scan may pass any number of deleted keys."""
+"""Steps charged for each compared range, because its scan may skip any number of tombstones."""
 
 
 class _Seen:
-    """A view as `Records`."""
+    """An adapter from a view to the `Records` protocol."""
 
     def __init__(self, view: QueryView, begin_range: Callable[[], None]) -> None:
         self._view = view
         self._begin_range = begin_range
 
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """As `Records`."""
+        """See `Records.scan`."""
         self._begin_range()
         self._view.take_steps(RANGE_STEPS)
         return self._view.scan(lower, upper, backwards=backwards)
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """As `Records`."""
+        """See `Records.get_many`."""
         return [self._view.get(key) for key in keys]
 
 

@@ -1,40 +1,40 @@
-"""Results of the keyspace's commands, if their caller needs more than the revision."""
+"""Results of keyspace commands, for callers that need more than the revision."""
 
 from enum import IntEnum
 from typing import NamedTuple
 
 
 class Refusal(IntEnum):
-    """Why a transaction changed nothing."""
+    """The reason why a command was rejected."""
 
     NO_LEASE = 1
     """A put names a lease that does not exist."""
     NO_KEY = 2
     """A put keeps the value or the lease of a key that does not exist."""
     COMPACTED = 3
-    """A read asks for a revision that is gone."""
+    """A read requests a compacted revision."""
     FUTURE = 4
-    """A read asks for a revision that does not exist yet."""
+    """A read requests a future revision."""
     LEASE_EXISTS = 5
-    """A lease is granted under the id of another one."""
+    """A grant uses the id of an existing lease."""
     OTHER_TERM = 6
-    """A leader's command about leases is in an entry of another leader."""
+    """A leader's lease decision was appended in a different term than it was made in."""
     NO_KEY_NOR_LEASE = 7
     """Both `NO_KEY` and `NO_LEASE`, for the same put."""
     OTHER_REVISION = 8
-    """The copied data of another store do not continue at this keyspace's revision."""
+    """Data copied from another store does not continue from this keyspace's revision."""
     TOO_COSTLY = 9
     """A transaction exceeds a limit of `meteora.state.keyspace.compares`."""
 
 
 class Effect(NamedTuple):
-    """The result of a transaction, or of the end of a lease."""
+    """The result of a transaction, or of a lease revocation or expiry."""
 
     revision: int
-    """The one that it made, or the one that it found if it changed nothing."""
+    """The new revision, or the current revision if nothing changed."""
     branches: tuple[bool, ...]
-    """Whether each transaction that took place took its `success`: the whole one, then those within it, in order."""
+    """Whether each executed transaction took its `success` branch: the outermost first, then nested ones in order."""
     changes: int
-    """Keys that were changed."""
+    """Number of changed keys."""
     changes_before: tuple[int, ...]
-    """How many of them came before each operation that took place."""
+    """Number of changes made before each executed operation."""

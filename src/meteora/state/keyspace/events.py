@@ -1,7 +1,8 @@
-"""The events of the keyspace: the changes as watchers get them.
+"""Watch events: keyspace changes in the form that watchers receive.
 
-Events come from the changes that a write has just made, or from the records of changes, which hold the same. One page
-of history is read for all watchers that are behind. A watcher of a few quiet keys needs none: see `skip_quiet`.
+Events come either from the write that was just applied or from the stored change records, which hold the same data.
+Lagging watchers share each page of history that is read. A watcher on a few unchanged keys needs no page: see
+`skip_quiet`.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -29,62 +30,63 @@ from meteora.state.keyspace.transaction import FROM_KEY
 from meteora.state.records import is_fully_compacted
 
 PAGE_CHANGES: Final = 10_000
-"""Changes that a page of history goes through, or one revision: some 10 ms."""
+"""Changes scanned per history page: about 10 ms. A page always ends at a revision boundary."""
 
 PAGE_BYTES: Final = 4 << 20
-"""Bytes of encoded events in a page, and the revision that exceeds them. It is more than the writes that a node takes
-while it reads and sends the page."""
+"""Soft limit on the bytes of encoded events per page. It exceeds the volume of writes that a node accepts while it
+reads and sends the page.
+"""
 
 REVISION_BYTES: Final = 16 << 20
-"""Bytes of encoded events of one long revision. Beyond, only the first selection gets the rest of its events."""
+"""Bytes of encoded events in a page beyond which only the first selection gets the current revision."""
 
 MAX_REVISION_BYTES: Final = 256 << 20
-"""Bytes of the events of one revision for one selection. Beyond, its watches end as if the revision were compacted."""
+"""Maximum event bytes of one revision per selection. Beyond this, its watches are cancelled as compacted."""
 
 JOINED_EVENTS: Final = 1_000
 JOINED_BYTES: Final = 256 << 10
-"""Limits on the events of a long revision that are joined into one object. A fragment can't split that object."""
+"""Limits for joining a large revision's events into one object, which response fragments cannot split."""
 
 REST_CHANGES: Final = 1_000
 REST_BYTES: Final = 2 << 20
-"""Changes that are read on the event loop at most, and bytes of their events: a few milliseconds."""
+"""Maximum changes, and bytes of their events, that are read on the event loop: a few milliseconds."""
 
 QUIET_KEYS: Final = 64
-"""Keys, or marks of deletions, from which on `skip_quiet` leaves a range to the pages."""
+"""Number of keys or deletion markers at which a range is too large for `skip_quiet`."""
 
 STEP_CHANGES: Final = 64
-"""Changes that a page passes in one step, if no selection has their keys."""
+"""Changes scanned per step when no selection matches their keys."""
 
-# As in `meteora.state.command`: half the time of a class's own constructor.
+# Twice as fast as the class constructor (see `meteora.state.command`).
 _new = tuple.__new__
 
 
 class Event(NamedTuple):
-    """The change of a key by a revision."""
+    """A change to one key at one revision."""
 
     key: bytes
     revision: int
     pair: KeyValue | None
-    """The key as it is since then; None if it was deleted."""
+    """The pair after the change, or None for a deletion."""
     previous: KeyValue | None
-    """The key as it was before. None if it was not there, is compacted, or the watcher does not want to know."""
+    """The pair before the change, or None if it did not exist, is compacted, or was not requested."""
 
 
 class Selection(NamedTuple):
-    """The changes that a watcher wants to get, and how. Watchers with equal selections share the work."""
+    """A watcher's key range, filters and event encoding. Watchers with equal selections share the work."""
 
     encode: Callable[[Event], bytes]
-    """Makes what the watcher is sent of an event."""
+    """The function that encodes an event for the watcher."""
     key: bytes
     end: bytes = b""
-    """As in `meteora.state.keyspace.transaction`."""
+    """The range end (see `meteora.state.keyspace.transaction`)."""
     has_puts: bool = True
     has_deletes: bool = True
     has_previous: bool = False
     """Whether each event has the previous version."""
 
     def meets(self, first_key: bytes, last_key: bytes) -> bool:
-        """Return whether the range may have keys from the first one up to the last."""
+        """Return whether the range may overlap the keys from `first_key` to `last_key`, inclusive."""
         return self.key <= last_key and (self.end == FROM_KEY or first_key < (self.end or self.key + b"\x00"))
 
 
@@ -93,14 +95,14 @@ class EncodedEvents(NamedTuple):
 
     revision: int
     events: Sequence[bytes]
-    """Many events may be joined, up to `JOINED_EVENTS` and `JOINED_BYTES` at a time."""
+    """The encoded events. One item may hold several, up to `JOINED_EVENTS` and `JOINED_BYTES`."""
 
 
 class Page(NamedTuple):
-    """A part of the history, encoded for some selections."""
+    """A page of history, encoded for a set of selections."""
 
     revisions: Revisions
-    """Those of the state that the page was read from."""
+    """The revisions of the state that the page was read from."""
     next_revisions: Mapping[Selection, int]
     """The first revision after the page, for each selection."""
     encoded: Mapping[Selection, Sequence[EncodedEvents]]
@@ -109,12 +111,12 @@ class Page(NamedTuple):
 
 
 def wants(selection: Selection, change: Change) -> bool:
-    """Return whether a selection wants a change of a key in its range."""
+    """Return whether a change passes a selection's put and delete filters."""
     return selection.has_deletes if is_deletion(change[1]) else selection.has_puts
 
 
 def selected(changes: Iterable[Change], index: RangeIndex[Selection]) -> list[tuple[list[Selection], list[Change]]]:
-    """Return the changes that selections want. Selections come together if their encoded events are equal."""
+    """Match changes to selections, and group the selections whose encoded events would be identical."""
     found: dict[Selection, list[Change]] = {}
     for change in changes:
         for selection in index.find(change[0]):
@@ -128,7 +130,7 @@ def selected(changes: Iterable[Change], index: RangeIndex[Selection]) -> list[tu
 
 
 def long_values_bytes(changes: Iterable[Change], *, has_previous: bool) -> int:
-    """Return the bytes that the events of changes have in records of their own, without reading those."""
+    """Return the total bytes of large values in the events for these changes, without reading the values."""
     size_bytes = 0
     for _, new, old in changes:
         size_bytes += apart_bytes_in(new)
@@ -138,14 +140,14 @@ def long_values_bytes(changes: Iterable[Change], *, has_previous: bool) -> int:
 
 
 def encode_events(values: Values, selection: Selection, changes: Iterable[Change]) -> Iterator[EncodedEvents]:
-    """Encode the changes that a selection wants, revision by revision."""
+    """Encode changes for a selection, grouped by revision."""
     for revision, of_revision in groupby(changes, _revision_of):
         events = [_event(values, revision, each, selection.has_previous) for each in of_revision]
         yield EncodedEvents(revision, [selection.encode(event) for event in events])
 
 
 def split_events(events: Sequence[bytes], max_bytes: int) -> Iterator[Sequence[bytes]]:
-    """Split events so that no part has `max_bytes`, unless it is a single event."""
+    """Split events into chunks smaller than `max_bytes`. Only a single-event chunk can reach that size."""
     start = size_bytes = 0
     for position, event in enumerate(events):
         size_bytes += len(event)
@@ -171,10 +173,10 @@ def _pair(values: Values, key: bytes, record: bytes) -> KeyValue:
 
 
 def skip_quiet(view: View, revisions: Revisions, step: Callable[[], None], *, starts: Mapping[Selection, int]) -> Page:
-    """Return a page without events. It takes each selection past the revisions in which its keys did not change."""
+    """Return an empty page that advances each selection past revisions that did not change its keys."""
     next_revisions: dict[Selection, int] = {}
     for selection, start in starts.items():
-        # A sweep removes the marks up to the compacted revision.
+        # A sweep removes the deletion markers up to the compacted revision.
         is_kept = start > revisions.compacted
         next_revisions[selection] = _quiet_until(view, selection, start, revisions.latest) if is_kept else start
         step()
@@ -182,7 +184,7 @@ def skip_quiet(view: View, revisions: Revisions, step: Callable[[], None], *, st
 
 
 def _quiet_until(view: View, selection: Selection, start: int, latest: int) -> int:
-    """Return the first revision from `start` on that may have changed a range, by its marks and latest versions."""
+    """Return the first revision from `start` on that may have changed a range, without reading change records."""
     key, end = selection.key, selection.end or selection.key + b"\x00"
     marks = view.page(deleted_key(key, start), deleted_range(key, end)[1], QUIET_KEYS)
     if len(marks) == QUIET_KEYS or any(decode_deleted(mark)[1] >= start for mark, _ in marks):
@@ -198,13 +200,13 @@ def _quiet_until(view: View, selection: Selection, start: int, latest: int) -> i
 def read_page(
     view: View, revisions: Revisions, step: Callable[[], None], *, starts: Mapping[Selection, int], max_bytes: int
 ) -> Page:
-    """Read a part of the history, each selection from its own revision on. Blocks; calls `step` now and then."""
+    """Read a page of history, starting each selection at its own revision. Blocks; calls `step` periodically."""
     changes = changes_since(view, _first(revisions, starts), revisions)
     return _page(view, revisions, starts, changes, step=step, max_bytes=max_bytes)
 
 
 def read_rest(view: View, revisions: Revisions, starts: Mapping[Selection, int]) -> Page | None:
-    """Read the history up to the latest revision; None if that is too much for the event loop."""
+    """Read a page on the event loop. Return None if too much history remains up to the latest revision."""
     changes: list[Change] = []
     key_bytes = 0
     for change in changes_since(view, _first(revisions, starts), revisions):
@@ -262,14 +264,14 @@ def _page(
 
 
 def _offer(view: View, change: Change, reader: "_Reader", active: "list[_Reader]", *, is_full: bool) -> int:
-    """Give a reader the event of a change, and return its length. `active` has the readers of this revision."""
+    """Add a change's event to a reader and return its size. `active` lists this revision's readers."""
     revision = _revision_of(change)
     if not reader.wants(change, revision):
         return 0
     if not reader.has_events:
         active.append(reader)
     if is_full and reader is not active[0]:
-        # One watcher has to take it whole. The others have their turn later.
+        # One selection must get the whole revision to make progress. The rest get it in a later page.
         reader.leave(revision)
         active.remove(reader)
         return 0
@@ -282,14 +284,14 @@ class _Reader:
     def __init__(self, selection: Selection, start: int) -> None:
         self.encoded: list[EncodedEvents] = []
         self.left_at = 0
-        """The first revision that the page leaves out; 0 if none."""
+        """The first revision omitted from the page, or 0 if none."""
         self.selection = selection
         self.size_bytes = 0
         self._start = start
         self._joined: list[bytes] = []
-        """Events of the revision that is being read, as `EncodedEvents` has them."""
+        """Events of the current revision that are already joined."""
         self._events: list[bytes] = []
-        """The last ones of them."""
+        """Events of the current revision that are not joined yet."""
 
     def wants(self, change: Change, revision: int) -> bool:
         """Return whether a change in the range belongs in the page."""
@@ -297,11 +299,11 @@ class _Reader:
 
     @property
     def has_events(self) -> bool:
-        """Whether the revision that is being read has any."""
+        """Whether the current revision has any events."""
         return bool(self._events or self._joined)
 
     def add(self, view: View, revision: int, change: Change) -> int:
-        """Add an event. Returns its length."""
+        """Add an event and return its encoded size."""
         event = self.selection.encode(_event(view, revision, change, self.selection.has_previous))
         self._events.append(event)
         if len(self._events) == JOINED_EVENTS:
@@ -321,7 +323,7 @@ class _Reader:
         self._joined, self._events = [], []
 
     def leave(self, revision: int) -> None:
-        """Leave out this revision and all later ones."""
+        """Omit this revision and all later ones from the page."""
         self.left_at = revision
         self._joined, self._events = [], []
 

@@ -1,6 +1,6 @@
-"""Writes down what each revision changes: for watchers, and for reads of the past.
+"""The history writer, which records each revision's changes for watches and historical reads.
 
-A record has the changes of one entry, or of a part of it, so it is the same whatever entries are written together.
+A change record never spans entries, so the records do not depend on how entries are grouped into writes.
 """
 
 from collections.abc import Iterator
@@ -12,7 +12,7 @@ from meteora.state.keyspace.records import MAX_CHANGES_BYTES, Change, changes_ke
 
 
 class Span(NamedTuple):
-    """Where the changes of a long command are."""
+    """The first revision and the key range of a long command's changes."""
 
     first_revision: int
     first_key: bytes
@@ -20,28 +20,28 @@ class Span(NamedTuple):
 
 
 class History:
-    """Collects changes, and puts them into the batch."""
+    """A buffer that collects changes and adds them to the batch as change records."""
 
     def __init__(self) -> None:
         self.size_bytes = 0
-        """All that changes have ever added to the history, with the long values that they replaced."""
+        """Total bytes ever added to the history, including replaced large values."""
         self._batch: Batch
         self._is_long = False
         self._parts: list[bytes] = []
-        """Of the changes that are not in a record yet: key, new, old, and so on."""
+        """Changes not yet in a record, as a flat list of (key, new, old) triples."""
         self._parts_bytes = 0
         self._parts_begin = (0, 0)
         self.recorded: list[list[bytes]] = []
-        """Parts of all changes since `take_changes`, unless those are in a span."""
+        """The parts of each record since the last `take_changes`, except those of a long command."""
         self._span: Span | None = None
 
     def begin(self, batch: Batch, *, is_long: bool) -> None:
-        """Put what follows into `batch`. The changes of a long command do not stay in memory."""
+        """Direct subsequent records to `batch`. The changes of a long command are not kept in memory."""
         self._batch = batch
         self._is_long = is_long
 
     def add(self, revision: int, number: int, key: bytes, new: bytes, old: bytes) -> None:
-        """Add the change of this number in a revision. For the versions see `Change`."""
+        """Add the change at position `number` of a revision. For `new` and `old`, see `Change`."""
         if not self._parts:
             self._parts_begin = (revision, number)
         self._parts += (key, new, old)
@@ -50,7 +50,7 @@ class History:
             self.end_record()
 
     def end_record(self) -> None:
-        """Put the changes that are not in a record yet into one."""
+        """Add the buffered changes to the batch as one record."""
         if not self._parts:
             return
         self.size_bytes += self._parts_bytes
@@ -68,7 +68,7 @@ class History:
         return Span(first_revision, min(first_key, *keys), max(last_key, *keys))
 
     def take_changes(self) -> Iterator[Change] | Span:
-        """Return all changes since the last call, in their order; where they are, if they are many."""
+        """Return the changes since the last call in order, or only their `Span` after a long command."""
         if self._span is not None:
             span, self._span = self._span, None
             return span
@@ -78,5 +78,5 @@ class History:
 
 
 def _change(key: bytes, new: bytes, old: bytes) -> Change:
-    # A third of the time of the class's own constructor.
+    # Three times as fast as the class constructor.
     return tuple.__new__(Change, (key, new, old))

@@ -1,8 +1,8 @@
-"""Commands about leases as the log has them. Numbers are big-endian; ids are signed, because clients choose them.
+"""The log encoding of lease commands. Numbers are big-endian. Ids are signed, because clients choose them.
 
-Clients grant and revoke. The rest is the leader's: it ends leases whose time is over, and records the remaining time of
-others for its successors. Such a decision names the term of its leader and counts in entries of that term only: a
-successor may have heard from a lease's owner.
+Clients grant and revoke leases. The leader expires leases, and checkpoints remaining TTLs for future leaders. Such a
+decision carries the leader's term and is valid only in an entry of that term, because a later leader may have received
+a renewal.
 """
 
 import struct
@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from meteora.errors import Corruption
 
 MAX_TTL_SECONDS: Final = 9_000_000_000
-"""The longest time to live, which is etcd's."""
+"""Maximum TTL in seconds, the same as in etcd."""
 
 _LEASE: Final = struct.Struct(">q")
 _TIMES: Final = struct.Struct(">qq")
@@ -20,7 +20,7 @@ _GRANTED: Final = struct.Struct(">qQq")
 
 
 class Grant(NamedTuple):
-    """Begins a lease."""
+    """A lease grant."""
 
     lease: int
     ttl_seconds: int
@@ -31,7 +31,7 @@ class Grant(NamedTuple):
 
 
 def decode_grant(value: bytes) -> Grant:
-    """Return the lease that a command begins. Raises `Corruption`."""
+    """Decode a lease grant. Raises `Corruption`."""
     if len(value) != _TIMES.size:
         raise Corruption(f"{value[:50].hex()} is not a valid lease grant")
     grant = Grant(*_TIMES.unpack(value))
@@ -41,12 +41,12 @@ def decode_grant(value: bytes) -> Grant:
 
 
 def encode_revocation(lease: int) -> bytes:
-    """Return the value of a command that ends a lease."""
+    """Return the value of a command that revokes a lease."""
     return _LEASE.pack(lease)
 
 
 def decode_revocation(value: bytes) -> int:
-    """Return the lease that a command ends. Raises `Corruption`."""
+    """Return the id of the lease that a command revokes. Raises `Corruption`."""
     if len(value) != _LEASE.size:
         raise Corruption(f"{value[:50].hex()} is not a valid lease revocation")
     lease: int = _LEASE.unpack(value)[0]
@@ -54,17 +54,17 @@ def decode_revocation(value: bytes) -> int:
 
 
 class Granted(NamedTuple):
-    """A lease that a leader decides about. Its id may belong to another lease once the command is applied."""
+    """A lease in a leader's decision. Its id may have been reused by the time the command is applied."""
 
     lease: int
     granted_at: int
     """The index of the entry that granted it."""
     remaining_seconds: int = 0
-    """The time to be recorded; 0: its whole time again."""
+    """Remaining TTL to record, in seconds. 0 resets it to the full TTL."""
 
 
 class Decision(NamedTuple):
-    """A leader's decision about leases: to end them, or to record their remaining time."""
+    """A leader's decision to expire leases or to record their remaining TTLs."""
 
     term: int
     leases: tuple[Granted, ...]
@@ -75,7 +75,7 @@ class Decision(NamedTuple):
 
 
 def decode_decision(value: bytes) -> Decision:
-    """Return what a leader decides. Raises `Corruption`."""
+    """Decode a leader's decision. Raises `Corruption`."""
     body = value[_TERM.size :]
     if len(value) < _TERM.size or len(body) % _GRANTED.size:
         raise Corruption(f"{value[:50].hex()} is not a valid lease expiry or TTL checkpoint")

@@ -1,4 +1,4 @@
-"""Leases as one view of the state has them."""
+"""Lease lookups on a view of the state."""
 
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -23,12 +23,12 @@ def read_lease(view: View, lease: int) -> Lease | None:
 
 
 def read_attached(view: View, lease: int) -> Iterator[bytes]:
-    """Return the keys that hang on a lease, in order."""
+    """Return the keys attached to a lease, in order."""
     return (decode_attached(record_key) for record_key, _ in view.scan(*attached_range(lease)))
 
 
 def first_attached(view: View, lease: int, start: bytes) -> bytes | None:
-    """Return the first key from `start` on that hangs on a lease; None if there is none."""
+    """Return the first key at or after `start` that is attached to a lease, or None."""
     found = view.page(attached_key(lease, start), attached_range(lease)[1], 1)
     return decode_attached(found[0][0]) if found else None
 
@@ -41,8 +41,8 @@ def read_leases(view: View) -> Iterator[tuple[int, Lease]]:
 
 @dataclass(slots=True)
 class LeasedKeys:
-    """The keys with a lease that a scan has met."""
+    """A counter for the leased keys that a scan finds."""
 
     are_included: bool = False
-    """Whether the scan yields them."""
+    """Whether the scan also yields leased keys."""
     count: int = 0

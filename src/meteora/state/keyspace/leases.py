@@ -1,4 +1,4 @@
-"""The leases of the state, and how many keys hang on each."""
+"""The leases in the state, and the number of keys attached to each."""
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
@@ -7,48 +7,48 @@ from meteora.state.keyspace.database import Batch, Records
 from meteora.state.keyspace.records import ATTACHED, Lease, attached_key, decode_attached, decode_owner, lease_key
 
 MAX_PREFIX_BYTES: Final = 128
-"""Bytes that are kept of the common prefix of a lease's keys."""
+"""Maximum bytes kept of the common prefix of a lease's keys."""
 
 
 def attached_keys(records: Records) -> Iterator[tuple[bytes, int]]:
-    """Yield each key that hangs on a lease, with that lease."""
+    """Yield each leased key with its lease id."""
     for record_key, _ in records.scan(ATTACHED, bytes([ATTACHED[0] + 1])):
         yield decode_attached(record_key), decode_owner(record_key)
 
 
 class Leases:
-    """All leases, in memory and in the batch that is being made."""
+    """The in-memory lease table. Changes are also added to the current batch."""
 
     def __init__(self, times: Mapping[int, Lease], attached: Iterable[tuple[bytes, int]]) -> None:
-        """`attached` is what `attached_keys` yields."""
+        """Load the leases. `attached` is the output of `attached_keys`."""
         self.times = dict(times)
-        """By id. To be changed by this class only."""
+        """Leases by id. Only this class may modify the mapping."""
         self.attached: dict[int, int] = {}
-        """Without it, the end of a lease would have to pass the marks of all that were deleted behind its keys."""
+        """Number of keys per lease. It lets a revocation stop at the last key instead of scanning later tombstones."""
         self.on_change: Callable[[int, Lease | None], None] = ignore_lease
-        """Called with each lease that changes, and with None if the lease has ended."""
+        """Callback for each changed lease. It receives None if the lease was revoked or expired."""
         self._ended: dict[int, None] = {}
-        """Leases that have ended and are still among `times`."""
+        """Revoked or expired leases that are still in `times`."""
         self._batch: Batch
         self._prefixes: dict[int, bytes] = {}
         self._shortened: set[int] = set()
-        """Leases whose prefix may be less than a whole key."""
+        """Leases whose stored prefix may not be their only key."""
         for key, lease in attached:
             self._count(key, lease)
 
     def begin(self, batch: Batch) -> None:
-        """Put what follows into `batch`."""
+        """Direct subsequent changes to `batch`."""
         self._batch = batch
 
     def grant(self, lease: int, ttl_seconds: int, index: int = 0) -> bool:
-        """Begin a lease, by the entry at `index`. False if there is one of that id."""
+        """Grant a lease in the entry at `index`. Return False if the id is in use."""
         if lease in self.times:
             return False
         self._set(lease, Lease(ttl_seconds, granted_at=index))
         return True
 
     def record_remaining(self, lease: int, remaining_seconds: int) -> bool:
-        """Record how long a lease has left; 0: its whole time. False if there is no such lease."""
+        """Record a lease's remaining TTL (0: the full TTL). Return False if the lease does not exist."""
         if lease not in self.times:
             return False
         self._set(lease, self.times[lease]._replace(remaining_seconds=remaining_seconds))
@@ -60,9 +60,9 @@ class Leases:
         self.on_change(lease, times)
 
     def end(self, lease: int) -> bool:
-        """End a lease, whose keys the caller deletes. False if there is no such lease.
+        """Remove a lease. Return False if it does not exist. The caller deletes its keys.
 
-        It is among `times` until `drop_ended`.
+        The lease stays in `times` until `drop_ended`.
         """
         if lease not in self.times or lease in self._ended:
             return False
@@ -71,7 +71,7 @@ class Leases:
         return True
 
     def drop_ended(self) -> None:
-        """Forget the leases that have ended: their end is written."""
+        """Drop removed leases from memory, once their removal has been written."""
         ended, self._ended = self._ended, {}
         for lease in ended:
             del self.times[lease]
@@ -80,7 +80,7 @@ class Leases:
             self.on_change(lease, None)
 
     def attach(self, key: bytes, lease: int) -> None:
-        """Note that a key hangs on a lease from now on."""
+        """Attach a key to a lease."""
         self._batch.put(attached_key(lease, key), b"")
         self._count(key, lease)
 
@@ -97,7 +97,7 @@ class Leases:
             self._shortened.discard(lease)
 
     def known_keys(self, lease: int) -> list[bytes] | None:
-        """Return the keys of a lease that has none, or whose prefix is its only key; else None."""
+        """Return a lease's keys if they are known from memory (at most one key), else None."""
         if lease not in self.attached:
             return []
         return None if lease in self._shortened else [self._prefixes[lease]]
@@ -107,16 +107,16 @@ class Leases:
         return self._prefixes[lease] if lease in self.attached else None
 
     def detach(self, key: bytes, lease: int) -> None:
-        """Note that a key hangs on a lease no more."""
+        """Detach a key from a lease."""
         self._batch.delete(attached_key(lease, key))
         self.attached[lease] -= 1
         if not self.attached[lease]:
             del self.attached[lease]
 
     def count_keys(self, leases: Iterable[int]) -> int:
-        """Return how many keys hang on these leases."""
+        """Return the number of keys attached to these leases."""
         return sum(self.attached.get(lease, 0) for lease in leases)
 
 
 def ignore_lease(lease: int, times: Lease | None) -> None:
-    """Do nothing about a lease that has changed."""
+    """Ignore a lease change. This is the default callback."""

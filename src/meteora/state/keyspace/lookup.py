@@ -1,4 +1,4 @@
-"""The fast way to the values of single keys as they are: many at a time, all of one instant.
+"""The fast path for reading the current values of many single keys consistently.
 
 It runs on a thread while the state machine writes.
 """
@@ -12,14 +12,14 @@ from meteora.state.legacy.conversion import UNCONVERTED, UNCONVERTED_KEY
 
 
 def values_of(records: Records, keys: Sequence[bytes]) -> list[bytes | None]:
-    """The values of `keys`, in their order; None where there is none."""
+    """Return the values of `keys` in order, with None for missing keys."""
     missing: set[bytes] = set()
     while True:
         values, large = _look_up(records, keys)
         found = records.get_many(list(large.values())) if large else []
         if None not in found:
             break
-        # A key was changed since, and its history removed.
+        # A key changed and its history was compacted between the two reads.
         before, missing = missing, {each for each, value in zip(large.values(), found, strict=True) if value is None}
         if before & missing:
             raise Corruption("the large value of a key's latest version is missing")
@@ -29,7 +29,7 @@ def values_of(records: Records, keys: Sequence[bytes]) -> list[bytes | None]:
 
 
 def _look_up(records: Records, keys: Sequence[bytes]) -> tuple[list[bytes | None], dict[int, bytes]]:
-    """The values, and where the long ones are, by their positions."""
+    """Return the inline values, and the record keys of large values by position."""
     found = records.get_many([*[LATEST + key for key in keys], UNCONVERTED_KEY])
     old: list[bytes | None] = []
     if found.pop() is not None:

@@ -1,6 +1,6 @@
-"""Keys as etcd's responses have them: `kvs`, the field 2 of a `RangeResponse`, in protobuf's encoding.
+"""Protobuf encoding of key-value pairs for etcd responses (`kvs`, field 2 of `RangeResponse`).
 
-Written by hand, because a message of protobuf for each key takes most of the time of a range.
+The encoder is custom, because building a protobuf message per key would dominate the cost of a range read.
 """
 
 from typing import Final
@@ -12,14 +12,14 @@ _SHORT: Final = 1 << 14
 _LAST: Final = tuple(
     bytes([number]) if number < 0x80 else bytes([number & 0x7F | 0x80, number >> 7]) for number in range(_SHORT)
 )
-"""The encodings of the numbers of up to 14 bits."""
+"""Varint encodings of all numbers of up to 14 bits."""
 
 _FIRST: Final = tuple(bytes([number & 0x7F | 0x80, number >> 7 | 0x80]) for number in range(_SHORT))
-"""The same with more bits to follow."""
+"""Encodings of 14-bit groups with the continuation bit set."""
 
 
 def varint(number: int) -> bytes:
-    """Return a number from 0 to 2**64 - 1 in protobuf's encoding."""
+    """Encode a number from 0 to 2**64 - 1 as a protobuf varint."""
     if number < _SHORT:
         return _LAST[number]
     if number < 1 << 28:
@@ -28,7 +28,7 @@ def varint(number: int) -> bytes:
 
 
 def encode_inline(found: list[tuple[bytes, bytes]]) -> list[bytes] | None:
-    """Encode keys, given with their records; None if a value is not in its record. Raises `Corruption`."""
+    """Encode (key, record) pairs. Return None if any value is not inline. Raises `Corruption`."""
     pairs: list[bytes] = []
     for key, record in found:
         if not is_inline(record):
@@ -38,14 +38,14 @@ def encode_inline(found: list[tuple[bytes, bytes]]) -> list[bytes] | None:
 
 
 def encode_pair(key: bytes, record: bytes, value: bytes) -> bytes:
-    """Return a key with the version in `record`, and this value. Raises `Corruption`."""
+    """Encode a key with the version in `record` and this value. Raises `Corruption`."""
     return encode_field(b"\x12", key, decode_version(record), value)
 
 
 def encode_field(tag: bytes, key: bytes, version: Version, value: bytes) -> bytes:
-    """Return a key with its version and value, as the field with this tag. It copies the value once."""
+    """Encode a key, its version and its value as the field with this tag. The value is copied only once."""
     mod_revision, create_revision, number, _, lease, _ = version
-    # Nearly all numbers are short: a call for each would take as long as all the rest.
+    # Nearly all numbers are small. Calling `varint` for each would double the cost.
     last, key_bytes, value_bytes = _LAST, len(key), len(value)
     head = b"".join([
         b"\x0a", last[key_bytes] if key_bytes < _SHORT else varint(key_bytes), key,
@@ -78,7 +78,7 @@ def _end_of_number(data: bytes, at: int) -> int:
 
 
 def _end_of_bytes(data: bytes, at: int) -> int:
-    """Return the end of the bytes whose length begins here."""
+    """Return the end offset of the length-delimited field whose length starts at `at`."""
     end, length = _end_of_number(data, at), 0
     for position in range(end - 1, at - 1, -1):
         length = length << 7 | data[position] & 0x7F

@@ -1,6 +1,6 @@
-"""Lists the changes of keys, newest first. Blocks; for a thread.
+"""Listings of key changes, newest first. The functions block, so run them on a thread.
 
-A listing ends at the compacted revision, so a compaction between two pages shortens it, and leaves no gap.
+A listing ends at the compacted revision, so a compaction between two pages shortens it but leaves no gap.
 """
 
 from collections.abc import Iterator
@@ -22,10 +22,10 @@ from meteora.state.keyspace.transaction import is_in_range
 
 PAGE_CHANGES: Final = 1_000
 PAGE_BYTES: Final = 1 << 20
-"""Bytes of keys and values in a page, and the change that exceeds them."""
+"""Soft limit on the bytes of keys and values per page."""
 
 SEARCHED_CHANGES: Final = 20_000
-"""Changes of any keys that a page goes through: some 50 ms."""
+"""Maximum changes scanned per page, matching or not: about 50 ms."""
 
 
 class Position(NamedTuple):
@@ -36,7 +36,7 @@ class Position(NamedTuple):
 
 
 class Listed(NamedTuple):
-    """A change of a key."""
+    """One change in a listing."""
 
     key: bytes
     revision: int
@@ -79,10 +79,10 @@ def changes_before(view: View, end: Position, first_revision: int) -> Iterator[t
                 yield position, change
 
 
-def list_changes(  # noqa: PLR0917  the last two are those of every query
+def list_changes(  # noqa: PLR0917  every query takes the last two arguments
     key: bytes, end: bytes, before: Position | None, limit: int, view: View, revisions: Revisions
 ) -> Listing:
-    """Return the latest changes of a range before a position, `limit` at most; 0: a whole page."""
+    """Return up to `limit` of a range's latest changes before a position. A limit of 0 means a full page."""
     present = Position(revisions.latest + 1, 0)
     found = changes_before(view, min(before or present, present), revisions.compacted)
     limit = min(limit or PAGE_CHANGES, PAGE_CHANGES)

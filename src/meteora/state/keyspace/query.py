@@ -1,11 +1,11 @@
-"""A read of a range, as a client asks for it. `meteora.state.keyspace.reads` runs it."""
+"""The parameters of a range read. `meteora.state.keyspace.reads` executes it."""
 
 from enum import IntEnum
 from typing import NamedTuple
 
 
 class Order(IntEnum):
-    """Orders of a range."""
+    """The sort targets of a range read."""
 
     KEY = 0
     VERSION = 1
@@ -15,29 +15,29 @@ class Order(IntEnum):
 
 
 class Query(NamedTuple):
-    """A read of a range (see `meteora.state.keyspace.transaction`)."""
+    """A range read. For the range format, see `meteora.state.keyspace.transaction`."""
 
     key: bytes
     end: bytes = b""
     revision: int = 0
-    """The one to read at; 0: the latest."""
+    """The revision to read at, or 0 for the latest."""
     limit: int = 0
-    """Keys in the answer; 0: all."""
+    """Maximum keys in the response, or 0 for no limit."""
     order: Order = Order.KEY
     is_descending: bool = False
     keys_only: bool = False
     count_only: bool = False
     min_mod_revision: int = 0
-    """This and the next three leave keys out; 0: none."""
+    """A revision filter, like the next three fields. 0 disables the filter."""
     max_mod_revision: int = 0
     min_create_revision: int = 0
     max_create_revision: int = 0
     is_serializable: bool = False
-    """Whether the node may answer from its own state, however old that is."""
+    """Whether the node may serve the read from its local state, which may be stale."""
 
     @property
     def has_filters(self) -> bool:
-        """Whether keys of the range may be left out."""
+        """Whether any revision filter is set."""
         return bool(
             self.min_mod_revision or self.max_mod_revision or self.min_create_revision or self.max_create_revision
         )

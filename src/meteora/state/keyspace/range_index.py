@@ -1,10 +1,10 @@
-"""Finds which of many ranges hold a key, at a cost that hardly grows with their number.
+"""An index that finds the ranges containing a key, at a cost that barely grows with the number of ranges.
 
-- Single keys, and ranges of a prefix, are in dictionaries. A lookup costs one question for each length of prefix.
-- Other ranges are in a treap: a tree that is ordered by their beginnings, and balanced by chance. Each node also knows
-  the last end below it, so a lookup passes over branches that end before the key.
+- Single keys and prefix ranges are in dictionaries. A search costs one lookup per distinct prefix length.
+- Other ranges are in a treap, a randomized search tree, ordered by range start. Each node stores the highest range end
+  in its subtree, so a search skips subtrees that end before the key.
 
-Ranges are those of `meteora.state.keyspace.transaction`.
+For the range format, see `meteora.state.keyspace.transaction`.
 """
 
 from collections.abc import Iterable
@@ -15,23 +15,23 @@ from meteora.config import MAX_KEY_BYTES
 from meteora.state.keyspace.transaction import FROM_KEY
 
 MAX_PREFIX_LENGTHS: Final = 16
-"""Lengths of prefixes that have a dictionary. Prefixes of further lengths are in the tree."""
+"""Maximum distinct prefix lengths that get a dictionary. Prefixes of other lengths go into the tree."""
 
 _END_OF_KEYS: Final = b"\xff" * (MAX_KEY_BYTES + 1)
-"""Above every key."""
+"""A bound greater than every key."""
 
 T = TypeVar("T")
 
 
 class RangeIndex(Generic[T]):
-    """Items by ranges of keys. An item is hashable, and has one range."""
+    """Items indexed by key range. Each item is hashable and has one range."""
 
     def __init__(self, seed: int) -> None:
-        """`seed` is for the balance of the tree. A client that knows it could make the tree slow."""
+        """Seed the treap's priorities. A client that knows `seed` could unbalance the tree."""
         self._random = Random(seed)
         self._keys: dict[bytes, dict[T, None]] = {}
         self._prefixes: dict[int, dict[bytes, dict[T, None]]] = {}
-        """By length, then by prefix."""
+        """Items by prefix length, then by prefix."""
         self._root: _Node[T] | None = None
 
     def add(self, key: bytes, end: bytes, item: T) -> None:
@@ -61,7 +61,7 @@ class RangeIndex(Generic[T]):
         self._root = _removed(self._root, key, _bound(end), item)
 
     def find(self, key: bytes) -> Iterable[T]:
-        """Return the items whose ranges hold a key."""
+        """Return the items whose ranges contain a key."""
         found: list[T] | None = None
         if key in self._keys:
             found = list(self._keys[key])
@@ -75,10 +75,10 @@ class RangeIndex(Generic[T]):
 
 
 def prefix_of(key: bytes, end: bytes) -> bytes | None:
-    """Return the prefix that all keys of a range, and no others, begin with; None if there is none."""
+    """Return the prefix that a range covers exactly, or None if it is not a prefix range."""
     if end == FROM_KEY:
         return b"" if key == FROM_KEY else None
-    # The end of a prefix is the prefix without its last bytes 0xff, and with the byte before them raised by one.
+    # A prefix range ends at the prefix with trailing 0xff bytes removed and the last byte incremented.
     stem = len(end)
     is_end = len(key) >= stem and end[:-1] == key[: stem - 1] and end[-1] == key[stem - 1] + 1
     return key if is_end and not key[stem:].strip(b"\xff") else None
@@ -95,7 +95,7 @@ def _discard(items: dict[bytes, dict[T, None]], key: bytes, item: T) -> None:
 
 
 class _Node(Generic[T]):
-    """A range of the tree, with its items."""
+    """A treap node: one range and its items."""
 
     __slots__ = ("end", "items", "last_end", "left", "priority", "right", "start")
 
@@ -104,14 +104,14 @@ class _Node(Generic[T]):
         self.end = end
         self.items = {item: None}
         self.priority = priority
-        """No node below has a higher one."""
+        """The heap priority. No descendant has a higher one."""
         self.left: _Node[T] | None = None
         self.right: _Node[T] | None = None
         self.last_end = end
-        """The last end of this range and of all below."""
+        """The highest range end in this subtree."""
 
     def measured(self) -> "_Node[T]":
-        """Correct `last_end` after a change of the nodes below, and return this node."""
+        """Recompute `last_end` after the children changed, and return this node."""
         self.last_end = self.end
         for below in (self.left, self.right):
             if below is not None and below.last_end > self.last_end:
@@ -158,7 +158,7 @@ def _removed(node: _Node[T] | None, start: bytes, end: bytes, item: T) -> _Node[
 
 
 def _joined(left: _Node[T] | None, right: _Node[T] | None) -> _Node[T] | None:
-    """Return one tree of two, of which all ranges of the left one come first."""
+    """Merge two treaps. All ranges in `left` must sort before those in `right`."""
     if left is None or right is None:
         return left or right
     if left.priority > right.priority:

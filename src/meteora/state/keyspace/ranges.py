@@ -1,6 +1,7 @@
-"""Answers to range requests, encoded key by key without a message of protobuf for each.
+"""Range responses, encoded directly without a protobuf message per key.
 
-The caller has checked that the view keeps the revision of the query. A range from the disk goes into the cache.
+The caller must check that the query's revision is readable in the view. Ranges read from disk may be added to the
+cache.
 """
 
 from collections.abc import Container, Iterator
@@ -28,24 +29,25 @@ from meteora.state.keyspace.views import (
 )
 
 VALUES_BYTES: Final = 256 << 10
-"""Bytes of long values that are looked up together, and the value that exceeds them."""
+"""Soft limit on the bytes of large values fetched in one lookup."""
 
 PART_BYTES: Final = 1 << 20
-"""Bytes of the pairs in one message of a stream, and the part that exceeds them."""
+"""Soft limit on the bytes of pairs in one stream message."""
 
 LONG_KEYS: Final = 4_000
-"""Keys that no brief read gets through: see `BRIEF_STEPS`."""
+"""Number of keys above which a read cannot finish within `BRIEF_STEPS`."""
 
 JOINED_PAIRS: Final = 1_000
-"""Pairs from memory that are joined at once."""
+"""Number of cached pairs joined at a time."""
 
 MAX_CACHED_BYTES: Final = 1 << 20
-"""Bytes of a range that is cached, or answered from memory. Longer answers come from a thread, one by one: made
-all at once, they would fill the memory faster than clients read."""
+"""Maximum bytes of a range that is cached or served from the cache. A thread builds larger responses one at a time,
+because building them all at once would fill memory faster than clients read.
+"""
 
 
 class Answer:
-    """A response without its header, which may be long. All of it together is one message in protobuf's encoding."""
+    """A possibly large response without its header. Concatenated, its pieces form one protobuf message."""
 
     __slots__ = ("parts", "rest", "revision")
 
@@ -68,13 +70,13 @@ class Answer:
 def range_answer(
     query: Query, budget: Budget, view: QueryView, revisions: Revisions, changed_later: Container[bytes] | None = None
 ) -> Answer:
-    """Return the answer to a range request. `changed_later`: see `Reading`. Raises `TooCostly`."""
+    """Return the response to a range request. For `changed_later`, see `Reading`. Raises `TooCostly`."""
     if changed_later is None:
         if query.revision == revisions.latest:
             query = query._replace(revision=0)
         if not query.end and not query.has_filters:
             return _single(query, view, budget, revisions.latest)
-    # Only a read that renews the estimate relies on it.
+    # Only a read that refreshes the estimate may rely on it.
     renews = isinstance(view, DiskView) and changed_later is None
     estimate = view.counts.estimate(revisions, query.key, query.end) if renews else 0
     pairs = cache_if_small(query, view, revisions) if not estimate or estimate <= _small_keys(query) else None
@@ -88,7 +90,7 @@ def range_answer(
         if pairs is not None:
             return _selected(query, pairs, budget, revisions.latest)
     if estimate > LONG_KEYS and not query.count_only and (_is_sorted(query) or not query.limit):
-        # First, so that a brief read ends before it has done the work.
+        # Charge the steps first, so that a brief read aborts before it does the work.
         view.take_steps(estimate)
     reading = _reading(query, view, revisions)
     answer = _answer(query, reading, view, budget, revisions)
@@ -116,17 +118,17 @@ def _single(query: Query, view: QueryView, budget: Budget, latest: int) -> Answe
 
 
 class Chunk(NamedTuple):
-    """The first keys of a range, for one message of a stream."""
+    """One message of a streamed range response."""
 
     answer: Answer
     keys: int
-    """Keys in this chunk and those before."""
+    """Number of keys in this chunk and all earlier ones."""
     following: Query | None
-    """The query for the other keys, at the same revision; None if the chunk has the last key."""
+    """The query for the remaining keys at the same revision, or None for the last chunk."""
 
 
 def range_chunk(query: Query, sent: int, view: QueryView, revisions: Revisions) -> Chunk:
-    """Return some `PART_BYTES` of a range in the order of its keys, after `sent` others."""
+    """Return about `PART_BYTES` of a range in key order. `sent` is the number of keys in earlier chunks."""
     revision = query.revision or revisions.latest
     now = query._replace(revision=0) if revision == revisions.latest else query
     reading = _reading(now, view, revisions)
@@ -148,7 +150,7 @@ def range_chunk(query: Query, sent: int, view: QueryView, revisions: Revisions) 
 
 
 def _rest(has_more: bool, count: int) -> bytes:
-    """Encode the fields of a `RangeResponse` beside its keys."""
+    """Encode the `more` and `count` fields of a `RangeResponse`."""
     counted = b"\x20" + varint(count) if count else b""
     return b"\x18\x01" + counted if has_more else counted
 
@@ -159,19 +161,19 @@ def _reading(query: Query, view: QueryView, revisions: Revisions) -> Reading:
 
 
 def _count_next_page(query: Query, reading: Reading, view: QueryView, revisions: Revisions) -> None:
-    """Keep the count for the page after a finished reading."""
+    """Cache the count for the page that follows a finished read."""
     if reading.has_more and reading.next_key is not None:
         counted = RangeAt(query.end, query.revision or revisions.latest, reading.next_key)
         view.counts.add(revisions, counted, reading.count - query.limit)
 
 
 def _is_present(query: Query) -> bool:
-    """Return whether a query reads a range as it is, by its keys."""
+    """Return whether a query reads a range at the latest revision, sorted by key and unfiltered."""
     return bool(query.end) and not (query.revision or query.order is not Order.KEY or query.has_filters)
 
 
 def _is_sorted(query: Query) -> bool:
-    """Return whether a query reads all keys of its range, whatever its limit."""
+    """Return whether a query must read its whole range, regardless of its limit."""
     return query.order is not Order.KEY or query.is_descending or query.has_filters
 
 
@@ -180,7 +182,7 @@ def _small_keys(query: Query) -> int:
 
 
 def cache_if_small(query: Query, view: QueryView, revisions: Revisions) -> list[bytes] | None:
-    """Cache a small range that the query alone would not cache, and return all its present pairs."""
+    """Cache a small range that the query alone would not cache. Return its current pairs, or None if not cached."""
     if view.runs is None or not query.end or 0 < query.revision <= revisions.latest - RECENT_CHANGES:
         return None
     is_partial = query.limit or query.keys_only or query.count_only or query.is_descending or not _is_present(query)
@@ -197,7 +199,7 @@ def cache_if_small(query: Query, view: QueryView, revisions: Revisions) -> list[
 
 
 def _selected(query: Query, pairs: list[bytes], budget: Budget, latest: int) -> Answer:
-    """Answer a query from all pairs of its range. Raises `NotCached` if that is too much work for the event loop."""
+    """Build a response from all pairs in the range. Raises `NotCached` if that is too slow for the event loop."""
     count = len(pairs)
     if query.count_only:
         return Answer([], _rest(False, count), latest)
@@ -221,7 +223,7 @@ def _selected(query: Query, pairs: list[bytes], budget: Budget, latest: int) -> 
 
 
 def _read(query: Query, reading: Reading, view: QueryView, budget: Budget) -> Iterator[bytes]:
-    """Encode what a reading finds, in parts, and have the view cache a plain range."""
+    """Yield the encoded results in chunks, and cache the range if the query is a plain one."""
     is_cached = _is_present(query) and not (query.keys_only or query.is_descending or query.count_only)
     runs = view.runs if is_cached else None
     keys: list[bytes] = []
@@ -248,12 +250,12 @@ def _read(query: Query, reading: Reading, view: QueryView, budget: Budget) -> It
 
 
 def _encoded(view: QueryView, page: list[Found], keys_only: bool) -> Iterator[list[bytes]]:
-    """Encode keys, in parts with some `VALUES_BYTES` of long values."""
+    """Encode a page of keys in chunks that each hold about `VALUES_BYTES` of large values."""
     if keys_only:
         yield [encode_pair(key, record, b"") for key, record in page]
         return
     sizes = [apart_bytes_in(record) for _, record in page]
-    # First, so that a brief read ends before it has done the work.
+    # Charge the steps first, so that a brief read aborts before it does the work.
     view.take_steps(sum(sizes) // BYTES_IN_STEP)
     first = size_bytes = 0
     for end, apart_bytes in enumerate(sizes, start=1):

@@ -1,16 +1,16 @@
-"""The reader: it answers each read of keys in the cheapest way that has the answer.
+"""The reader, which serves each keyspace read by the cheapest path possible.
 
-A read is the lookup of one key, or a query: a function of a view and its revisions. The reader tries a query in
-three ways, so a query must have no effects.
+A read is either a single-key lookup or a query, which is a function of a view and its revisions. The reader may run a
+query several times, so a query must have no side effects. The paths are:
 
-1. On the event loop, from the caches. `CachedView` ends the attempt when the query needs any other record.
-2. On the thread that all reads share, for `BRIEF_STEPS` at most. The ranges that it reads go into the cache, and
-   the queries that have waited behind it try the caches again.
-3. On the thread for long reads, throttled. Brief reads never wait for it. Equal ranges that waited when it began
-   share its answer.
+1. On the event loop, from the caches. `CachedView` aborts the attempt on a cache miss.
+2. On the shared read thread, for at most `BRIEF_STEPS` (a *brief* read). Ranges read here are cached, and the queued
+   queries then retry the caches.
+3. On the long-read thread, throttled. Brief reads never wait for this thread. Identical range reads that were already
+   queued share the response.
 
-A key takes the first two ways. The thread looks up many keys in one call of RocksDB. Clients take turns on both
-threads.
+Single-key lookups use only the first two paths, and the thread batches them into one RocksDB call. Both threads
+schedule clients fairly.
 """
 
 import sys
@@ -33,16 +33,16 @@ from meteora.storage.rocks import Rocks
 from meteora.storage.throttle import Abandoned
 
 ANSWERED_AT_ONCE: Final = 4_096
-"""Reads that one step of the event loop answers from the caches. The others go to a thread."""
+"""Maximum reads served from the caches per event loop iteration. The rest go to a thread."""
 
 ANSWERING_SECONDS = 0.005
-"""Time after which further queries wait for the next step of the event loop."""
+"""Seconds after which the remaining reads wait for the next event loop iteration."""
 
 BRIEF_STEPS: Final = 2_000
-"""Steps of `DiskView` that queries may take in one go on the shared thread: some milliseconds, and 1.5 MB at most."""
+"""Maximum `DiskView` steps per batch of queries on the shared thread: a few milliseconds and about 1.5 MB."""
 
 SHARING_READS: Final = 256
-"""Long reads at the head of their line that may share one answer."""
+"""Maximum long reads at the head of the queue that can share one response."""
 
 ABANDONED: Final = "the node is shutting down, or its state is being replaced: retry, or use another node"
 
@@ -53,7 +53,7 @@ Spawn = Callable[[Coroutine[Any, Any, None]], object]
 
 
 class Result(Protocol):
-    """The future of a read. Its deadline or its caller may end it before the reader does."""
+    """The future of a read. It may time out or be cancelled before the reader completes it."""
 
     def done(self) -> bool: ...  # noqa: D102  these are the methods of asyncio's futures
     def set_result(self, result: Any, /) -> None: ...  # noqa: D102
@@ -62,7 +62,7 @@ class Result(Protocol):
 
 
 class PendingRead:
-    """One key, or one query, that a caller waits for."""
+    """A pending key lookup or query."""
 
     __slots__ = ("client", "deadline", "is_long", "key", "query", "result")
 
@@ -73,10 +73,10 @@ class PendingRead:
         self.key = key
         self.query = query
         self.deadline = deadline
-        """The event loop's time, in seconds."""
+        """The deadline in seconds of event loop time."""
         self.result = result
         self.is_long = False
-        """Whether the read has gone to the thread for long reads."""
+        """Whether the read has moved to the long-read thread."""
 
 
 def claim_of(read: PendingRead) -> tuple[Client, int]:
@@ -85,15 +85,15 @@ def claim_of(read: PendingRead) -> tuple[Client, int]:
 
 
 class _Line:
-    """The reads that wait for one kind of work on a thread. The thread's own queue would know no turns."""
+    """A fair queue of reads for one kind of thread work. The thread's own queue is not fair across clients."""
 
     def __init__(self, run: Callable[[list[PendingRead], Spawn], Awaitable[int]]) -> None:
-        """`run` does one piece of work for the first of some reads, and returns for how many."""
+        """Create the queue. `run` processes one or more reads from the front of a list and returns how many."""
         self._run = run
         self._queue = FairQueue(claim_of)
 
     def add(self, reads: list[PendingRead], at_once: int, spawn: Spawn) -> None:
-        """Queue reads. A task serves the line, `at_once` reads at a time, until it is empty."""
+        """Queue reads. A task drains the queue, up to `at_once` reads at a time."""
         if not self._queue.count:
             spawn(self._serve(at_once, spawn))
         self._queue.extend(reads)
@@ -105,7 +105,7 @@ class _Line:
 
 
 class Reader:
-    """The caches and the reading threads of one state machine. Call it on the event loop."""
+    """The caches and reader threads of one state machine. Call it only on the event loop."""
 
     def __init__(self, database: StateDatabase) -> None:
         self._database = database
@@ -122,14 +122,14 @@ class Reader:
         self._cached: CachedView
         self._counts = Counts()
         self.ranges = RangeCache()
-        """The state machine reports each write to it."""
+        """The range cache. The state machine reports each write to it."""
         self.revisions: Revisions | None = None
-        """The revisions of the caches. None below their feature level, and while a thread changes the caches."""
+        """The revisions that the caches reflect. None below feature level 2, and during a long write."""
         self.running: dict[PendingRead, None] = {}
-        """The reads that wait for a thread, also after their deadline."""
+        """The reads that are queued or running on a thread, including those past their deadline."""
 
     def follow(self, store: KeyspaceStore) -> None:
-        """Read from this store from now on, and begin with an empty cache of ranges."""
+        """Switch to reading from `store`, with an empty range cache."""
         self._store, self.ranges = store, RangeCache()
         self._cached = CachedView(store.keyspace.versions, self.ranges, store.recent, self._counts, store.leases)
 
@@ -138,9 +138,9 @@ class Reader:
         return None if self._store is None else self._store.recent.since(revision)
 
     def answer(self, reads: list[PendingRead], at_once: int, spawn: Spawn) -> list[PendingRead]:
-        """Answer reads, now or from tasks that `spawn` starts. Return those for which this step has no time left.
+        """Serve reads now or from tasks that `spawn` starts. Return the reads deferred to the next loop iteration.
 
-        A thread gets `at_once` reads at a time. A task fails with any error that is no `RequestError`.
+        A thread gets up to `at_once` reads at a time. Any error other than a `RequestError` fails the task.
         """
         keys: list[PendingRead] = []
         queries: list[PendingRead] = []
@@ -160,7 +160,7 @@ class Reader:
         return left
 
     def _finish(self, reads: list[PendingRead], outcomes: Sequence[Any]) -> int:
-        """Answer the first reads with their results or errors. Return their number."""
+        """Complete the first reads with their results or errors. Return how many."""
         for read, outcome in zip(reads, outcomes, strict=False):
             del self.running[read]
             if read.result.done():
@@ -174,7 +174,7 @@ class Reader:
     # 1. The caches
 
     def _answer_from_caches(self, read: PendingRead) -> bool:
-        """Answer a read if the caches have all that it needs. The thread finds an error again."""
+        """Try to serve a read from the caches. A `RequestError` counts as a miss, and recurs on the thread."""
         if self.revisions is None:
             return False
         try:
@@ -203,14 +203,14 @@ class Reader:
         return self._finish(reads, await self.get_many([read.key for read in reads]))
 
     async def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """Return the values of `keys`, in their order, all of one instant; None where there is none."""
+        """Return the values of `keys` in order from one consistent read, with None for missing keys."""
         look_up = _values_at_any_level if self._store is None else values_of
         return await self._shared_thread.run(look_up, self._database.rocks, keys)
 
     async def _run_queries(self, reads: list[PendingRead], spawn: Spawn) -> int:
         count = self._retry_caches(reads) if self._has_cached else 0
         if count:
-            # The event loop has a turn before the next reads.
+            # Yield to the event loop before the next reads.
             await self._shared_thread.run(lambda: None)
             return count
         outcomes = await self.read_brief([read.query for read in reads if read.query is not None])
@@ -221,7 +221,7 @@ class Reader:
         return 1
 
     def _retry_caches(self, reads: list[PendingRead]) -> int:
-        """Answer the first reads from ranges that were cached while they waited. Return their number."""
+        """Serve the first reads from ranges that were cached while they were queued. Return how many."""
         until = self._database.clock() + ANSWERING_SECONDS
         for count, read in enumerate(reads):
             if (count and self._database.clock() >= until) or not (
@@ -232,7 +232,7 @@ class Reader:
         return len(reads)
 
     async def read_brief(self, queries: Sequence[KeyspaceQuery[Any]]) -> list[Any]:
-        """Return the results or errors of the first queries, as many as are brief together, all of one instant."""
+        """Run as many queries as fit in `BRIEF_STEPS` on one view. Return their results or errors."""
         ranges, rocks = self.ranges, self._database.rocks
         may_cache = self.revisions is not None and self._store is not None and self._store.is_converted
         runs: list[Run] | None = [] if may_cache else None
@@ -267,7 +267,7 @@ class Reader:
         return self._finish(reads, outcomes)
 
     def limit_sharing(self, spare_bytes: Callable[[], int]) -> None:
-        """Share answers only up to so many bytes. Else they could come faster than their clients read."""
+        """Limit shared responses to `spare_bytes()`, so that they do not pile up faster than clients read."""
         self._spare_bytes = spare_bytes
 
     def has_progressed(self) -> bool:
@@ -286,11 +286,11 @@ def _are_equal(one: object, other: object) -> bool:
 
 
 class _TooLong(Exception):
-    """A query reads more records than other reads should wait for."""
+    """A query exceeded the step budget of the shared thread."""
 
 
 class _Steps:
-    """The steps that are left for brief queries."""
+    """The remaining step budget for brief queries."""
 
     def __init__(self) -> None:
         self._left = BRIEF_STEPS
@@ -308,7 +308,7 @@ def _run(
     take_steps: Callable[[int], None],
     runs: list[Run] | None,
 ) -> list[Any]:
-    """Return the result or the error of each query, up to one that is too long. Blocks."""
+    """Return each query's result or error, stopping at the first one that exceeds the step budget. Blocks."""
     outcomes: list[Any] = []
     try:
         with viewed(rocks) as (records, revisions):
@@ -317,7 +317,7 @@ def _run(
                 try:
                     outcomes.append(query(view, revisions))
                 except RequestError as error:
-                    # Its frames would keep all responses in memory until the next garbage collection.
+                    # The traceback would keep all responses in memory until the next garbage collection.
                     outcomes.append(error.with_traceback(None))
     except _TooLong:
         return outcomes
@@ -329,6 +329,6 @@ def _run(
 
 
 def _values_at_any_level(rocks: Rocks, keys: Sequence[bytes]) -> list[bytes | None]:
-    """Look up keys in a state that has no revisions, or gets them just now."""
+    """Look up keys in a state without revisions, which may concurrently be upgraded to have them."""
     *values, position = rocks.get_many([*[USER_PREFIX + key for key in keys], APPLIED_KEY])
     return values if decode_revisions(position) is None else values_of(rocks, keys)

@@ -1,13 +1,13 @@
-"""Reads of the keyspace, as it is or as it was at a revision that is kept.
+"""Keyspace reads at the latest revision or at any revision that is not compacted.
 
-A read takes one view of the database, so all that it finds is of one instant, and the revision that it names is that of
-what it found. Blocks; for a thread, throttled.
+A read uses one database view, so its results are consistent with each other and with the revision that it reports.
+Database reads block, so run them on a throttled thread.
 
-The way into the past: the changes of a revision hold the versions that they replaced. If there were few changes since,
-a read of a range undoes them. Otherwise it goes from the latest version of a key back to the one that a revision had,
-`SKIPPED_VERSIONS` at a time where there are so many. For a key that is gone, or was made again since, it begins at the
-first mark of a deletion after that revision. A range may have many other marks: the read undoes one more change for
-each that it passes, and so ends by the shorter way.
+Historical reads rely on each change holding the version that it replaced. If few changes follow the requested revision,
+a range read undoes them. Otherwise it walks back from each key's latest version, `SKIPPED_VERSIONS` at a time where
+possible. For a key that was deleted or recreated, the walk starts at the first deletion marker after the requested
+revision. A range may have many irrelevant markers, so the read also undoes one more change for each marker that it
+skips, and uses whichever method finishes first.
 """
 
 import sys
@@ -46,59 +46,59 @@ from meteora.state.keyspace.records import (
 )
 from meteora.state.keyspace.transaction import is_in_range
 
-# As in `meteora.state.command`: half the time of a class's own constructor.
+# Twice as fast as the class constructor (see `meteora.state.command`).
 _new = tuple.__new__
 
 PAGE_KEYS: Final = 256
-"""Keys, and marks of deletions, that are read in one go: no other thread runs meanwhile."""
+"""Keys or deletion markers read per page. No other thread runs while a page is read."""
 
 UNDONE_CHANGES: Final = 1_000
-"""Changes that a read of a range undoes at once. A transaction is followed by a few before its response is made."""
+"""Changes that a range read undoes up front. A few often follow a transaction before its response is built."""
 
 UNDONE_REVISIONS: Final = 200
-"""Revisions after which a read does not begin by undoing changes."""
+"""Age in revisions at which a read no longer starts by undoing changes."""
 
 MAX_UNDONE_BYTES: Final = 16 << 20
-"""Memory for the versions that a read has found by undoing changes."""
+"""Memory limit in bytes for the versions that a read recovers by undoing changes."""
 
 KEPT_RECORDS: Final = 64
-"""Records of changes that a read of the past keeps for the next keys."""
+"""Change records that a historical read caches for subsequent keys."""
 
 MAX_SORTED_BYTES: Final = 256 << 20
-"""Memory for the keys of a range that is sorted or filtered."""
+"""Memory limit in bytes for the keys of a sorted or filtered range."""
 
 KEY_BYTES: Final = 256
-"""Memory that a decoded key takes beside its own bytes."""
+"""Memory overhead in bytes per decoded key."""
 
 
 _CHANGES_END: Final = bytes([CHANGES[0] + 1])
 
 
 class Values(Protocol):
-    """The records, to look up long values in."""
+    """A source of records for looking up large values."""
 
     def get(self, key: bytes) -> bytes | None:
-        """The record under a key."""
+        """Return the record under a key, or None."""
 
 
 class View(Values, Protocol):
-    """The records of one instant."""
+    """A consistent point-in-time view of the records."""
 
     def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:
-        """The records under keys that the view has, and that no write changes: long values."""
+        """Return immutable records (large values) that exist in this view."""
 
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """The records with lower <= key < upper, ascending or descending."""
+        """Yield the records with lower <= key < upper, ascending or descending."""
 
     def page(self, lower: bytes, upper: bytes, count: int) -> list[tuple[bytes, bytes]]:
-        """The first `count` records with lower <= key < upper."""
+        """Return the first `count` records with lower <= key < upper."""
 
     def count(self, lower: bytes, upper: bytes, step: Callable[[], None] = lambda: None) -> int:
-        """How many records there are with lower <= key < upper. Calls `step` now and then."""
+        """Count the records with lower <= key < upper. Calls `step` periodically."""
 
 
 class KeyValue(NamedTuple):
-    """A key as it is at a revision."""
+    """A key with its version and value at one revision."""
 
     key: bytes
     version: Version
@@ -109,7 +109,7 @@ class Range(NamedTuple):
     """The result of a `Reading`."""
 
     pairs: list[KeyValue]
-    count: int  # type: ignore[assignment]  # hides tuple.count, which nobody asks of a range
+    count: int  # type: ignore[assignment]  # shadows tuple.count, which is unused
     has_more: bool
 
 
@@ -128,9 +128,9 @@ _RANKS_AT: Final = {
 
 
 class Reading:
-    """Reads a range as it was at `query.revision`, which the view has and keeps.
+    """A range read at `query.revision`, which must be readable in the view.
 
-    `changed_later` is read as one revision before. Iterate once: after that the attributes have their values.
+    Keys in `changed_later` are read at the preceding revision. Iterate only once. The attributes are valid afterwards.
     """
 
     def __init__(
@@ -140,17 +140,17 @@ class Reading:
         changed_later: Container[bytes] = frozenset(),
         count_all: Callable[[], int] | None = None,
     ) -> None:
-        """`count_all` returns what `count` will be, with less work than to pass all keys."""
+        """Prepare the read. `count_all`, if given, computes `count` more cheaply than a full scan."""
         self._view = view
         self._query = query
         self._changed_later = changed_later
         self._count_all = count_all
         self.count = 0
-        """All keys of the range at that revision, whatever the limit and the filters left out."""
+        """Total number of keys in the range at the revision, ignoring the limit and the filters."""
         self.has_more = False
-        """Whether the limit left any out."""
+        """Whether the limit excluded any keys."""
         self.next_key: bytes | None = None
-        """The first key that may come after the limit; None if no page of keys in their order ends there."""
+        """The start key of the next page. Set only if an unfiltered read in ascending key order reached its limit."""
 
     def __iter__(self) -> Iterator[KeyValue]:
         for page in self.pages():
@@ -158,7 +158,7 @@ class Reading:
                 yield pair_of(self._view, found, self._query.keys_only)
 
     def pages(self) -> Iterator[list[Found]]:
-        """Return the keys with the records of their versions, many at a time."""
+        """Return the keys with their version records, in pages."""
         query = self._query
         if query.count_only:
             self.count = self._count_from(query.key) if self._count_all is None else self._count_all()
@@ -169,7 +169,7 @@ class Reading:
         return iter([found[first : first + PAGE_KEYS] for first in range(0, len(found), PAGE_KEYS)])
 
     def _first(self) -> Iterator[list[Found]]:
-        """The first keys. The others are only counted."""
+        """Yield the keys up to the limit, and only count the rest."""
         query, last = self._query, b""
         limit = query.limit
         for page in pages_of(self._view, query.key, query.end, query.revision, self._changed_later, limit=limit):
@@ -182,7 +182,7 @@ class Reading:
             self.has_more = self.count > limit
 
     def _selected(self) -> list[Found]:
-        """Return the keys that pass the filters, sorted; equal ones in the order of their keys. Raises `TooCostly`."""
+        """Return the keys that pass the filters, sorted, with ties in key order. Raises `TooCostly`."""
         query, view = self._query, self._view
         order, limit = query.order, query.limit
         kept: list[_Ranked] = []
@@ -197,7 +197,7 @@ class Reading:
                 rank = (
                     record[at : at + NUMBER_BYTES] if at else key if order is Order.KEY else value_of(view, key, record)
                 )
-                # After a cut, the first `limit` keys are sorted. A key that comes after them all is of no use.
+                # After a `_cut`, the first `limit` keys are sorted. Skip a key that sorts after all of them.
                 if self.has_more and (rank <= kept[limit - 1][0] if is_descending else rank >= kept[limit - 1][0]):
                     continue
                 kept.append((rank, key, record))
@@ -211,7 +211,7 @@ class Reading:
         """Drop the keys beyond the limit, and return the bytes that are left. Raises `TooCostly`."""
         for rank, key, record in self._cut(kept):
             size_bytes -= KEY_BYTES + len(rank) + len(key) + len(record)
-        # With less than half left, the next cut would come too soon.
+        # If less than half of the budget is free, the next `_cut` would come too soon.
         if size_bytes > MAX_SORTED_BYTES // (2 if self.has_more else 1):
             raise TooCostly(f"a range request can sort or filter at most {MAX_SORTED_BYTES} bytes: set a lower limit")
         return size_bytes
@@ -226,7 +226,7 @@ class Reading:
         return dropped
 
     def _count_from(self, key: bytes) -> int:
-        """The number of keys of the range from this one on."""
+        """Count the keys from `key` to the end of the range."""
         query = self._query
         if not query.end and key != query.key:
             return 0
@@ -234,14 +234,14 @@ class Reading:
 
 
 def read_range(view: View, query: Query, changed_later: Container[bytes] = frozenset()) -> Range:
-    """Read a range at once: see `Reading`."""
+    """Read a whole range into memory. See `Reading`."""
     reading = Reading(view, query, changed_later)
     pairs = list(reading)
     return Range(pairs, reading.count, reading.has_more)
 
 
 def read_replaced(view: View, revision: int, numbers: range) -> Iterator[Found]:
-    """Return the keys that some changes of a revision replaced or deleted, as they were before."""
+    """Yield the old versions of the keys that a revision's changes at positions `numbers` replaced or deleted."""
     if not numbers:
         return
     record_key, _ = next(view.scan(CHANGES, changes_key(revision, numbers.start + 1), backwards=True))
@@ -260,9 +260,9 @@ def read_replaced(view: View, revision: int, numbers: range) -> Iterator[Found]:
 def versions(
     view: View, key: bytes, end: bytes, revision: int, changed_later: Container[bytes] = frozenset()
 ) -> Iterator[Found]:
-    """The keys of a range at a revision, ascending, each with the record of its version then; 0: now.
+    """Yield the keys of a range in ascending order with their version records at a revision (0: latest).
 
-    `changed_later` as they were one revision before.
+    Keys in `changed_later` are read at the preceding revision.
     """
     for page in pages_of(view, key, end, revision, changed_later):
         yield from page
@@ -271,7 +271,7 @@ def versions(
 def pages_of(
     view: View, key: bytes, end: bytes, revision: int, changed_later: Container[bytes], *, limit: int = 0
 ) -> Iterator[list[Found]]:
-    """Return the first `limit` keys that `versions` does, many at a time. No page is empty."""
+    """Yield the first `limit` results of `versions` (0: all) in non-empty pages."""
     if not end:
         latest = view.get(latest_key(key))
         record = version_at(view, key, latest, revision - (key in changed_later)) if revision else latest
@@ -293,14 +293,14 @@ def pages_of(
 
 
 def count_keys(view: View, key: bytes, end: bytes, revision: int, changed_later: Container[bytes] = frozenset()) -> int:
-    """Return how many keys `versions` does."""
+    """Return the number of keys that `versions` would yield."""
     if end and not revision:
         return view.count(*latest_range(key, end))
     return sum([len(page) for page in pages_of(view, key, end, revision, changed_later)])
 
 
 class _Past:
-    """Turns the pages of a range into those of a revision. They come in their order."""
+    """A converter from current pages of a range to pages at a past revision. Pass the pages in key order."""
 
     def __init__(self, view: View, key: bytes, end: bytes, revision: int, changed_later: Container[bytes]) -> None:
         self._view = view
@@ -313,7 +313,7 @@ class _Past:
         self._deletions = None if is_undone else _Deletions(view, key, end)
 
     def page(self, first: bytes, present: list[Found], following: bytes | None) -> tuple[list[Found], bytes | None]:
-        """Return the keys from `first` up to `following`, or a part of them, with the key to go on from."""
+        """Return some or all past keys from `first` up to `following`, and the key to continue from."""
         if self._deletions is not None:
             deleted = self._deletions.take(following, self._earliest, self._undoing)
             if deleted is not None:
@@ -352,7 +352,7 @@ class _Past:
 
 
 class _Undoing:
-    """The keys of a range that changed after a revision, as they were then. It reads the changes in steps."""
+    """The old versions of a range's keys that changed after a revision, collected incrementally."""
 
     def __init__(self, view: View, key: bytes, end: bytes, revision: int, changed_later: Container[bytes]) -> None:
         self._view = view
@@ -364,18 +364,18 @@ class _Undoing:
         self._read_changes = 0
         self._size_bytes = 0
         self._undone: dict[bytes, bytes] = {}
-        """The versions by key; empty for new keys."""
+        """Old versions by key. A key that was created later maps to empty bytes."""
         self._sorted: list[Found] = []
 
     def advance(self, max_changes: int, max_revisions: int) -> bool:
-        """Read on, within these limits for all steps together. Return whether all changes are undone."""
+        """Undo more changes, within limits that are cumulative across calls. Return whether all are undone."""
         view, revision = self._view, self._revision
         if self._is_beyond(max_changes):
             return False
         if not self._next_record:
             if view.page(changes_key(revision + max_revisions, 0), _CHANGES_END, 1):
                 return False
-            # The last record that begins before the changes to undo, or with them.
+            # Find the last record that starts at or before the first change to undo.
             first = changes_key(revision + 1 - bool(self._changed_later), 1)
             self._next_record = next(view.scan(CHANGES, first, backwards=True), (CHANGES, b""))[0]
         for record_key, record in view.scan(self._next_record, _CHANGES_END):
@@ -404,7 +404,7 @@ class _Undoing:
 
 
 def undo(changes: Iterable[Change], revision: int, changed_later: Container[bytes], found: dict[bytes, bytes]) -> int:
-    """Add the versions at a revision that later changes replaced to `found`. Return the memory that they take."""
+    """Add to `found` each changed key's version at `revision`. Return the added memory in bytes."""
     size_bytes = 0
     for key, new, old in changes:
         changed_at = revision_of(new)
@@ -421,15 +421,15 @@ class _Deletions:
         self._view = view
         self._marks = view.scan(*deleted_range(key, end))
         self._passed = 0
-        """Marks that were of no use."""
+        """Number of irrelevant markers skipped."""
         self._mark = next(self._marks, None)
         self._replaced: dict[tuple[bytes, int], bytes] = {}
-        """By key and revision, all of the record that was read last: it has the changes of many neighbours."""
+        """Old versions in the last record read, by key and revision. Adjacent keys often share a record."""
 
     def take(self, end: bytes | None, revision: int, undoing: _Undoing) -> dict[bytes, tuple[int, int]] | None:
-        """Return the next `PAGE_KEYS` keys that were deleted after a revision: when first, and by which change.
+        """Return up to `PAGE_KEYS` more keys deleted after `revision`, with the position of the first such deletion.
 
-        None if `undoing`, which keeps pace with the other marks, ends first.
+        Return None if `undoing`, which advances as irrelevant markers are skipped, finishes first.
         """
         deleted: dict[bytes, tuple[int, int]] = {}
         while self._mark is not None:
@@ -447,7 +447,7 @@ class _Deletions:
         return deleted
 
     def replaced(self, key: bytes, revision: int, number: int) -> bytes:
-        """The version of a key that this change of a revision deleted."""
+        """Return the version of a key that the change at (`revision`, `number`) deleted."""
         if (key, revision) not in self._replaced:
             records = self._view.scan(CHANGES, changes_key(revision, number + 1), backwards=True)
             changes = decode_changes(next(iter(records), (b"", b""))[1])
@@ -459,19 +459,19 @@ class _Deletions:
 
 
 class Replacements:
-    """Finds the versions that changes replaced or deleted.
+    """A cached lookup of the versions that changes replaced or deleted.
 
-    A revision of many keys, such as an undo, mostly changes them in their order. So this keeps the record that had the
-    last key of a revision, and searches on from there.
+    A large revision, such as an undo, usually changes its keys in order. The search therefore resumes at the record
+    that held the previous match for that revision.
     """
 
     def __init__(self, view: View) -> None:
         self._view = view
         self._last: dict[int, tuple[bytes, dict[bytes, bytes]]] = {}
-        """By revision: the key of that record, and from the second key on its old versions by key."""
+        """Per revision, the key of the last matching record and, from the second lookup on, its old versions by key."""
 
     def find(self, key: bytes, revision: int, number: int | None = None) -> bytes:
-        """Return the version of a key before a revision that changed it, by the change of this number if known."""
+        """Return the version of a key that `revision` replaced. `number` is the change's position, if known."""
         last = self._last.get(revision)
         if last is not None and key in last[1]:
             return last[1][key]
@@ -491,7 +491,7 @@ class Replacements:
 
     def _keep(self, revision: int, record_key: bytes, record: bytes) -> None:
         olds: dict[bytes, bytes] = {}
-        # A record that begins with another revision has mostly changes of others.
+        # A record that starts at another revision mostly holds changes of other revisions.
         if self._last.pop(revision, None) is not None and decode_changes_key(record_key)[0] == revision:
             olds = {key: old for key, new, old in decode_changes(record) if old and revision_of(new) == revision}
         self._last[revision] = record_key, olds
@@ -502,9 +502,9 @@ class Replacements:
 def version_at(
     view: View, key: bytes, latest: bytes | None, revision: int, replacements: Replacements | None = None
 ) -> bytes | None:
-    """The record of the version that a key had at a revision, from its latest one; None if it was not there.
+    """Return a key's version record at a revision, walking back from `latest`. None if the key did not exist.
 
-    Calls for ascending keys share `replacements`.
+    Calls for ascending keys should share `replacements`.
     """
     replacements = replacements or Replacements(view)
     if latest is None or decode_version(latest).create_revision > revision:
@@ -525,7 +525,7 @@ def _missing(revision: int) -> Corruption:
 
 
 def _within(page: list[Found], at: int, lowest: int, highest: int) -> list[Found]:
-    """Return the keys whose records have a revision within bounds at this offset. A bound of 0 is none."""
+    """Return the keys whose revision at record offset `at` is within the bounds. 0 disables a bound."""
     if lowest <= 0 and not highest:
         return page
     first, last = encode_revision(max(lowest, 0)), encode_revision(max(highest, 0) if highest else sys.maxsize)
@@ -533,18 +533,18 @@ def _within(page: list[Found], at: int, lowest: int, highest: int) -> list[Found
 
 
 def pair_of(view: View, found: Found, keys_only: bool = False) -> KeyValue:
-    """Return a key with what is known of its version, and the value unless `keys_only`."""
+    """Return a key with its decoded version and, unless `keys_only`, its value."""
     key, record = found
     return _new(KeyValue, (key, decode_version(record), b"" if keys_only else value_of(view, key, record)))
 
 
 def value_of(view: Values, key: bytes, record: bytes) -> bytes:
-    """Return the value of a version, wherever it is."""
+    """Return the value of a version, whether inline or stored separately."""
     return inline_value(record) if is_inline(record) else _long_value(view.get(value_key(key, record)), record)
 
 
 def values_of_page(view: View, page: list[Found]) -> list[bytes]:
-    """Return the values of keys in their order. The long ones are looked up together."""
+    """Return the values of a page in order, fetching large values in one batch."""
     record_keys = [value_key(key, record) for key, record in page if not is_inline(record)]
     long_values = view.get_fixed(record_keys)[::-1] if record_keys else []
     return [inline_value(record) if is_inline(record) else _long_value(long_values.pop(), record) for _, record in page]

@@ -1,6 +1,6 @@
-"""The records of the keyspace, in the state's one column family. Numbers are big-endian.
+"""The keyspace record formats, all in the state's single column family. Numbers are big-endian.
 
-Two puts and a delete of the key `k` leave these records. `3="y"` is the version that revision 3 made, with its value.
+Two puts and a delete of the key `k` leave these records. `3="y"` is the version created by revision 3, with its value.
 
                      after put k x       after put k y         after delete k
                      (revision 2)        (revision 3)          (revision 4)
@@ -10,31 +10,30 @@ Two puts and a delete of the key `k` leave these records. `3="y"` is the version
     r 4, 0                                                     k: 3="y" -> deleted
     d k, 4                                                     change 0
 
-A get reads `v`. A watch reads `r` forwards. A read at revision 2 goes back: `d` leads to the change of revision 4,
-whose old version leads to that of revision 3, which has `2="x"`. These are all kinds of records:
+A get reads `v`. A watch scans `r` forwards. A read at revision 2 walks back: `d` points to the change at revision 4,
+whose old version points to the change at revision 3, which holds `2="x"`. The record kinds are:
 
-    v key                    the latest version: a header, then the value
-    r revision, number       changes in their order, beginning with this one of this revision
-    d escaped key, revision  the number of the change that deleted the key then
-    b mod revision, key      a value above `INLINE_BYTES`; its version is a header alone
-    g revision, key          the mod revision of the large value that was replaced or deleted then
-    l lease                  its time to live, what was recorded of it, and when it was granted (see `Lease`)
-    a lease, key             nothing: the key hangs on the lease
+    v key                    latest version: a header, then the value
+    r revision, number       change record: consecutive changes, starting at this position in this revision
+    d escaped key, revision  deletion marker: the position of the deleting change in the revision
+    b mod revision, key      large value (above `INLINE_BYTES`); its version holds only a header
+    g revision, key          garbage record: the mod revision of the large value that the revision replaced or deleted
+    l lease                  lease: TTL, recorded remaining TTL and grant index (see `Lease`)
+    a lease, key             attachment of the key to the lease; the value is empty
 
-A header is its own length, mod revision, create revision, version and skip (see `Version`), and with a lease the
-lease's id. Five bytes more, which make the length even, say that the value is apart, and how long it is: so the value
-of a version that has it is always `record[record[0]:]`.
+A header holds its own length, mod revision, create revision, version and skip (see `Version`), and the lease id if
+there is one. For a large value, five more bytes hold the value's length and make the header length even. An inline
+value is therefore always `record[record[0]:]`.
 
-A record of changes is its form, the bytes of history up to its end (see `Keyspace.history_bytes`), the number of parts,
-their lengths, and the parts. A change is three of them: the key, the new version, the old one. There is no old version
-of a new key, nor after a full compaction up to the change. The new version of a deletion is the byte 9 and the
-revision.
+A change record holds a format byte, the total history bytes up to its end (see `History.size_bytes`), the number of
+parts, their lengths, and the parts. A change has three parts: key, new version, old version. The old version is empty
+for a new key, and after a full compaction at the change's revision. For a deletion, the new version is the byte 9
+followed by the revision.
 
-Each kind of record but `b` tells its form by a length or a first byte, and the version of a key tells that of its `b`.
-So a later release can write another form from a new feature level on.
+The length or first byte of a record identifies its format. The exception is `b`, whose format follows from the key's
+version. A later release can therefore introduce new formats at a new feature level.
 
-`r` is what watchers and reads of the past need, so a revision stays whole: a reader ignores records above the revision
-that the state has applied.
+Watches and historical reads must see whole revisions, so they ignore `r` records above the applied revision.
 """
 
 import struct
@@ -53,16 +52,18 @@ LEASES: Final = b"l"
 ATTACHED: Final = b"a"
 
 _FROM_REVISION: Final = frozenset({CHANGES, GARBAGE, LARGE})
-"""Records whose keys begin with a revision."""
+"""Record kinds whose keys start with a revision."""
 
 INLINE_BYTES: Final = 1024
-"""A longer value is stored once, apart from its version: each version is written twice more, as new and as old."""
+"""Maximum bytes of an inline value. A larger value is stored once, separately, because each version is copied into the
+history twice: as the new and as the old version.
+"""
 
 SKIPPED_VERSIONS: Final = 64
-"""A power of two. A read of the past goes back this many versions in one step."""
+"""Versions that a historical read can skip in one step. A power of two."""
 
 MAX_CHANGES_BYTES: Final = 32 * 1024
-"""Bytes in one record of changes, and the change that exceeds them: a read of the past reads whole records."""
+"""Soft limit on the bytes per change record, because historical reads load whole records."""
 
 _HEADER: Final = struct.Struct(">BQQQQ")
 _LEASE: Final = struct.Struct(">q")
@@ -79,13 +80,13 @@ MOD_REVISION_AT: Final = 1
 CREATE_REVISION_AT: Final = 9
 VERSION_AT: Final = 17
 NUMBER_BYTES: Final = 8
-"""Offsets and length of the numbers in a version's header. Their bytes compare as the numbers do."""
+"""Offsets and width of the numbers in a version header. Their bytes sort in numeric order."""
 
 HEADER_BYTES: Final = _HEADER.size
 LEASED_HEADER_BYTES: Final = HEADER_BYTES + _LEASE.size
 _DELETION_BYTES: Final = _DELETION.size
 
-# As in `meteora.state.command`: half the time of a class's own constructor.
+# Twice as fast as the class constructor (see `meteora.state.command`).
 _new = tuple.__new__
 
 _pack_header: Final = _HEADER.pack
@@ -99,25 +100,25 @@ class Version(NamedTuple):
     """One version of a key, without its value."""
 
     mod_revision: int
-    """The revision that made it."""
+    """The revision that wrote this version."""
     create_revision: int
-    """The revision that made the first version since the key was last absent."""
+    """The revision at which the key was last created."""
     version: int
-    """Counts the versions since then, from 1."""
+    """The version number since the key was last created, starting at 1."""
     skip: int
     """The mod revision of the latest older version whose number is a multiple of `SKIPPED_VERSIONS`; 0 if none is."""
     lease: int
-    """The id of the lease that the key hangs on; 0 if none."""
+    """The id of the lease that the key is attached to, or 0 if none."""
     apart_bytes: int = 0
-    """The length of a value that is in a record of its own; 0 if it stands behind the header."""
+    """Bytes of a separately stored value, or 0 if the value is inline."""
 
     @property
     def is_apart(self) -> bool:
-        """Whether the value is in a record of its own."""
+        """Whether the value is stored in a separate record."""
         return self.apart_bytes > 0
 
     def encode(self, value: bytes = b"") -> bytes:
-        """The version's record, with a value that is not apart."""
+        """Return the version's record, including `value` if it is inline."""
         return _header(*self) + (b"" if self.is_apart else value)
 
 
@@ -130,7 +131,7 @@ def _header(mod_revision: int, create_revision: int, version: int, skip: int, le
 
 
 def next_version(old: bytes | None, revision: int, lease: int, value: bytes) -> bytes:
-    """Return the record of the version that follows `old`, or of a key's first one. A long value is not in it."""
+    """Return the record of the version after `old`, or of a first version. A large value is not included."""
     create_revision, version, skip = revision, 0, 0
     if old is not None:
         _, mod_revision, create_revision, version, skip = _unpack_header(old)
@@ -142,7 +143,7 @@ def next_version(old: bytes | None, revision: int, lease: int, value: bytes) -> 
 
 
 def is_inline(record: bytes) -> bool:
-    """Return whether a version's value is in its record. It is true for a deletion, which has none elsewhere."""
+    """Return whether a version's value is in its record. Also true for a deletion, which has no value."""
     return record[0] & 1 == 1
 
 
@@ -152,7 +153,7 @@ def inline_value(record: bytes) -> bytes:
 
 
 def value_key(key: bytes, record: bytes) -> bytes:
-    """Return where the value is of a version that is not inline."""
+    """Return the record key of a version's large value."""
     return b"".join([LARGE, encoded_revision_of(record), key])
 
 
@@ -177,7 +178,7 @@ def apart_bytes_of(value: bytes) -> int:
 
 
 def decode_version(record: bytes) -> Version:
-    """The version in a record. Raises `Corruption`."""
+    """Decode a version record. Raises `Corruption`."""
     try:
         length, mod_revision, create_revision, version, skip = _unpack_header(record)
     except struct.error as error:
@@ -193,34 +194,34 @@ def decode_version(record: bytes) -> Version:
 
 
 class Lease(NamedTuple):
-    """How long the keys of an owner live without a sign of it."""
+    """The stored state of a lease."""
 
     ttl_seconds: int
-    """From the last sign on."""
+    """Seconds that the lease lives after each renewal."""
     remaining_seconds: int = 0
-    """Remaining time that a leader has recorded for the next one; 0: all of it."""
+    """Remaining TTL in seconds that a leader recorded for its successor. 0 means the full TTL."""
     granted_at: int = 0
-    """The index of the entry that granted it: tells a lease from an earlier one under the same id."""
+    """The index of the granting entry. It distinguishes this lease from an earlier one with the same id."""
 
     def encode(self) -> bytes:
-        """The lease's record."""
+        """Encode the lease as a record."""
         return _LEASE_RECORD.pack(*self)
 
 
 def decode_lease(record: bytes) -> Lease:
-    """The lease in a record. Raises `Corruption`."""
+    """Decode a lease record. Raises `Corruption`."""
     if len(record) != _LEASE_RECORD.size:
         raise Corruption(f"{record[:50].hex()} is not a lease")
     return Lease(*_LEASE_RECORD.unpack(record))
 
 
 def lease_key(lease: int) -> bytes:
-    """Where a lease is."""
+    """Return the record key of a lease."""
     return LEASES + _LEASE.pack(lease)
 
 
 def decode_lease_key(record_key: bytes) -> int:
-    """The id of the lease in a record's key. Raises `Corruption`."""
+    """Return the lease id in a record key. Raises `Corruption`."""
     if len(record_key) != 1 + _LEASE.size:
         raise Corruption(f"{record_key[:50].hex()} is not a valid lease record key")
     lease: int = _LEASE.unpack_from(record_key, 1)[0]
@@ -228,41 +229,41 @@ def decode_lease_key(record_key: bytes) -> int:
 
 
 def attached_key(lease: int, key: bytes) -> bytes:
-    """Where it says that a key hangs on a lease."""
+    """Return the key of the record that attaches a key to a lease."""
     return ATTACHED + _LEASE.pack(lease) + key
 
 
 def attached_range(lease: int) -> tuple[bytes, bytes]:
-    """All that says so of one lease: from the first up to, not including, the second."""
+    """Return the half-open key range of a lease's attachment records."""
     begin = ATTACHED + _LEASE.pack(lease)
     return begin, (int.from_bytes(begin) + 1).to_bytes(len(begin))
 
 
 def decode_attached(record_key: bytes) -> bytes:
-    """The key that hangs on a lease. Raises `Corruption`."""
+    """Return the user key in an attachment record key. Raises `Corruption`."""
     if len(record_key) <= 1 + _LEASE.size:
         raise Corruption(f"{record_key[:50].hex()} is not a valid lease attachment key")
     return record_key[1 + _LEASE.size :]
 
 
 def decode_owner(record_key: bytes) -> int:
-    """The lease that a key hangs on, in the same record. Raises `Corruption`."""
+    """Return the lease id in an attachment record key. Raises `Corruption`."""
     decode_attached(record_key)
     return decode_lease_key(record_key[: 1 + _LEASE.size])
 
 
 def deletion(revision: int) -> bytes:
-    """The new version of a key that a revision deletes."""
+    """Return the `Change.new` value for a deletion at `revision`."""
     return _pack_deletion(_DELETION_BYTES, revision)
 
 
 def is_deletion(record: bytes) -> bool:
-    """Whether the new version in a change says that the key was deleted."""
+    """Return whether the new version in a change is a deletion."""
     return record[0] == _DELETION_BYTES
 
 
 def revision_of(record: bytes) -> int:
-    """The revision that made a new version, or a deletion."""
+    """Return the mod revision of a version, or the revision of a deletion."""
     revision: int = _REVISION.unpack_from(record, 1)[0]
     return revision
 
@@ -273,7 +274,7 @@ def encoded_revision_of(record: bytes) -> bytes:
 
 
 class Change(NamedTuple):
-    """The change of one key by one revision."""
+    """A change to one key at one revision."""
 
     key: bytes
     new: bytes
@@ -283,39 +284,39 @@ class Change(NamedTuple):
 
 
 def latest_key(key: bytes) -> bytes:
-    """Where the latest version of a key is."""
+    """Return the record key of a key's latest version."""
     return LATEST + key
 
 
 def latest_range(key: bytes, end: bytes) -> tuple[bytes, bytes]:
-    """Where the latest versions are of a range that has an end (see `meteora.state.keyspace.transaction`)."""
+    """Return the record key bounds for the latest versions in a range. `end` must not be empty."""
     return LATEST + key, bytes([LATEST[0] + 1]) if end == FROM_KEY else LATEST + end
 
 
 def large_key(mod_revision: int, key: bytes) -> bytes:
-    """Where the large value is that a revision gave to a key."""
+    """Return the record key of the large value written to `key` at `mod_revision`."""
     return LARGE + _pack_revision(mod_revision) + key
 
 
 def garbage_key(revision: int, key: bytes) -> bytes:
-    """Where it says that a revision replaced or deleted a key's large value."""
+    """Return the garbage record key for a large value that `revision` replaced or deleted."""
     return b"".join([GARBAGE, _pack_revision(revision), key])
 
 
 def decode_garbage_key(record_key: bytes) -> bytes:
-    """The key whose large value was replaced or deleted. Raises `Corruption`."""
+    """Return the user key in a garbage or large value record key. Raises `Corruption`."""
     if len(record_key) <= 1 + _REVISION.size:
         raise Corruption(f"{record_key[:50].hex()} is not a valid record key for a large value")
     return record_key[1 + _REVISION.size :]
 
 
 def encode_revision(revision: int) -> bytes:
-    """A revision as a record's value."""
+    """Encode a revision as a record value."""
     return _pack_revision(revision)
 
 
 def decode_revision(record: bytes) -> int:
-    """The revision in a record's value. Raises `Corruption`."""
+    """Decode a revision from a record value. Raises `Corruption`."""
     if len(record) != _REVISION.size:
         raise Corruption(f"{record[:50].hex()} is not a revision")
     revision: int = _REVISION.unpack(record)[0]
@@ -323,27 +324,27 @@ def decode_revision(record: bytes) -> int:
 
 
 def deleted_key(key: bytes, revision: int) -> bytes:
-    """Where it says that a revision deleted a key."""
+    """Return the record key of the marker for a key's deletion at `revision`."""
     return b"".join([escaped(key), b"\x00\x00", _pack_revision(revision)])
 
 
 def deleted_prefix(key: bytes) -> bytes:
-    """Return the prefix of a key's deletion marks. Their order is that of the keys, for any bytes."""
+    """Return the prefix of a key's deletion markers. The escaping preserves key order for arbitrary bytes."""
     return escaped(key) + b"\x00\x00"
 
 
 def deleted_range(key: bytes, end: bytes) -> tuple[bytes, bytes]:
-    """Return where the deletion marks are of a range that has an end."""
+    """Return the record key bounds for the deletion markers in a range. `end` must not be empty."""
     return escaped(key), bytes([DELETED[0] + 1]) if end == FROM_KEY else escaped(end)
 
 
 def escaped(key: bytes) -> bytes:
-    """Where the marks of the deletions of a key, and of all keys above it, begin."""
+    """Return the lower bound of the deletion markers for `key` and all greater keys."""
     return DELETED + key.replace(b"\x00", b"\x00\xff")
 
 
 def decode_deleted(record_key: bytes) -> tuple[bytes, int]:
-    """The key and the revision in a mark. Raises `Corruption`."""
+    """Return the key and the revision of a deletion marker. Raises `Corruption`."""
     body, revision = record_key[1 : -_REVISION.size], record_key[-_REVISION.size :]
     if not body.endswith(b"\x00\x00") or len(revision) != _REVISION.size:
         raise Corruption(f"{record_key[:50].hex()} is not a valid deletion marker")
@@ -351,7 +352,7 @@ def decode_deleted(record_key: bytes) -> tuple[bytes, int]:
 
 
 def is_ahead(record_key: bytes, latest: bytes) -> bool:
-    """Return whether a record is of the history after the latest revision, given as `encode_revision` returns it."""
+    """Return whether a record is staged history beyond `latest`, a revision from `encode_revision`."""
     kind = record_key[:1]
     if kind == DELETED:
         return record_key[-len(latest) :] > latest
@@ -359,12 +360,12 @@ def is_ahead(record_key: bytes, latest: bytes) -> bool:
 
 
 def encode_number(number: int) -> bytes:
-    """Return the number of a change in its revision as a record's value."""
+    """Encode a change's position within its revision as a record value."""
     return _pack_count(number)
 
 
 def decode_number(record: bytes) -> int:
-    """Return the number of a change in its revision. Raises `Corruption`."""
+    """Decode a change's position within its revision. Raises `Corruption`."""
     if len(record) != _COUNT.size:
         raise Corruption(f"{record[:50].hex()} is not a valid change number")
     number: int = _COUNT.unpack(record)[0]
@@ -372,12 +373,12 @@ def decode_number(record: bytes) -> int:
 
 
 def changes_key(revision: int, number: int) -> bytes:
-    """Where the changes are that begin with this one of this revision."""
+    """Return the key of the change record that starts at position `number` of `revision`."""
     return CHANGES + _POSITION.pack(revision, number)
 
 
 def decode_changes_key(record_key: bytes) -> tuple[int, int]:
-    """The revision and the number in a key of changes. Raises `Corruption`."""
+    """Return the revision and the position in a change record key. Raises `Corruption`."""
     if len(record_key) != 1 + _POSITION.size:
         raise Corruption(f"{record_key[:50].hex()} is not a valid change record key")
     revision, number = _POSITION.unpack_from(record_key, 1)
@@ -385,7 +386,7 @@ def decode_changes_key(record_key: bytes) -> tuple[int, int]:
 
 
 def check_record(record_key: bytes, record: bytes) -> bool:
-    """Whether this is a record of the keyspace. Raises `Corruption` if it is damaged."""
+    """Return whether this is a keyspace record. Raises `Corruption` if it is one but is malformed."""
     match record_key[:1]:
         case b"v":
             decode_version(record)
@@ -411,20 +412,20 @@ def check_record(record_key: bytes, record: bytes) -> bool:
 
 
 def encode_changes(parts: Sequence[bytes], history_bytes: int) -> bytes:
-    """The record of changes, given as their parts back to back: key, new, old, key, new, old ..."""
+    """Encode a change record from a flat list of (key, new, old) triples."""
     count = len(parts)
     return struct.pack(f">BQ{count + 1}I", _FORM, history_bytes, count, *map(len, parts)) + b"".join(parts)
 
 
 def decode_history_bytes(record: bytes) -> int:
-    """The bytes of history up to the end of a record of changes. Raises `Corruption`."""
+    """Return the total history bytes up to the end of a change record. Raises `Corruption`."""
     _lengths(record)
     history_bytes: int = _CHANGES.unpack_from(record)[1]
     return history_bytes
 
 
 def decode_changes(record: bytes) -> Iterator[Change]:
-    """The changes in a record. Raises `Corruption`."""
+    """Yield the changes in a record. Raises `Corruption`."""
     lengths = _lengths(record)
     offset = _CHANGES.size + len(lengths) * _COUNT.size
     for position in range(0, len(lengths), 3):
@@ -436,7 +437,7 @@ def decode_changes(record: bytes) -> Iterator[Change]:
 
 
 def replaced_in(record: bytes, key: bytes, revision: int) -> bytes | None:
-    """The version that a revision replaced or deleted under a key, if a record of changes has that change.
+    """Return the version of `key` that `revision` replaced or deleted, or None if the record lacks that change.
 
     Raises `Corruption`.
     """
@@ -454,7 +455,7 @@ def replaced_in(record: bytes, key: bytes, revision: int) -> bytes | None:
 
 
 def _lengths(record: bytes) -> tuple[int, ...]:
-    """The lengths of the parts in a record of changes."""
+    """Validate a change record and return the lengths of its parts."""
     if len(record) >= _CHANGES.size:
         form, _, count = _CHANGES.unpack_from(record)
         begin = _CHANGES.size + count * _COUNT.size

@@ -1,17 +1,17 @@
-"""Writes of a long command before it takes effect, so that its last write is short.
+"""Staged writes for a long command, which keep its final write small.
 
-A command over a range may change any number of keys, and they change at one instant. So a thread first writes the
-history of the command: its changes, the marks of its deletions, and long values. The last write removes the latest
-versions, by range where it can, and names the new revision.
+A range command may change any number of keys, and must do so atomically. A thread therefore first writes the command's
+history: change records, deletion markers and large values. The final write removes the latest versions, by range where
+possible, and publishes the new revision.
 
 Rules:
 
-- The history of a command is that of a revision which the state does not have yet. A scan of the whole state leaves it
-  out (`is_ahead`); every other reader of changes ends at the latest revision.
-- A record of changes is written together with the marks that name its changes. A read of the past that comes upon such
-  a mark finds the version that the key still has.
-- The log has the command, so a crash in between does no harm: the next start removes what is there (`remove_staged`),
-  and applies the command again.
+- Staged history belongs to a revision that the state has not reached. A full state scan skips it (`is_ahead`), and
+  change listings stop at the latest revision.
+- A change record is written atomically with the markers that point to it. A historical read that follows such a marker
+  finds the key's current version.
+- A crash before the final write is harmless, because the command is in the log. The next start removes the staged
+  records (`remove_staged`) and replays the command.
 """
 
 from collections.abc import Callable
@@ -35,21 +35,21 @@ from meteora.storage.rocks import Rocks, WriteBatch
 
 
 class StagedBatch:
-    """The batch of a long command. It writes the command's history at once, in parts, and adds the rest to `last`."""
+    """The batch of a long command. It writes history immediately, in chunks, and adds the rest to `last`."""
 
     def __init__(self, last: Batch, new_batch: Callable[[], WriteBatch], write: Callable[[WriteBatch], None]) -> None:
         self._last = last
         self._new_batch = new_batch
         self._write = write
         self.delete = last.delete
-        """Remove a record."""
+        """The function that removes a record in the final write."""
         self._begin_part()
 
     def _begin_part(self) -> None:
         self._part = self._new_batch()
         self._put = self._part.put
         self._garbage: list[tuple[bytes, bytes]] = []
-        """Added after the marks of deletions: RocksDB takes ascending keys at a third of the cost of mixed ones."""
+        """Garbage records, added after the deletion markers. RocksDB inserts ascending keys at a third of the cost."""
 
     def put(self, record_key: bytes, record: bytes, /) -> None:
         """Add a record."""
@@ -65,7 +65,7 @@ class StagedBatch:
             self._write(self._part)
             self._begin_part()
         elif kind == LARGE[0]:
-            # Any number of these may come before the next record of changes.
+            # Write it now, because any number of large values may precede the next change record.
             value = self._new_batch()
             value.put(record_key, record)
             self._write(value)
@@ -73,13 +73,13 @@ class StagedBatch:
             self._last.put(record_key, record)
 
     def delete_range(self, lower: bytes, upper: bytes, /) -> None:
-        """Remove the records with lower <= key < upper, if there can be any: RocksDB takes no other range."""
+        """Remove the records with lower <= key < upper. Skip an empty range, as RocksDB rejects reversed bounds."""
         if lower < upper:
             self._last.delete_range(lower, upper)
 
 
 def remove_staged(database: Rocks, new_batch: Callable[[], WriteBatch], revision: int) -> None:
-    """Remove the history after a revision, the latest of the state: a crash has ended a long command."""
+    """Remove history beyond the latest `revision`, left by a crash during a long command."""
     for first in (garbage_key(revision + 1, b""), large_key(revision + 1, b"")):
         end = _end_of(first)
         if next(database.scan(first, end), None) is not None:
@@ -98,7 +98,7 @@ def remove_staged(database: Rocks, new_batch: Callable[[], WriteBatch], revision
 
 
 def _remove_kept_ahead(database: Rocks, new_batch: Callable[[], WriteBatch]) -> None:
-    """Remove the long values that the command has kept of keys which are not converted: these still have them."""
+    """Remove staged large values of unconverted keys, whose legacy records still hold those values."""
     next_key = database.get(UNCONVERTED_KEY)
     if next_key is None:
         return
@@ -111,5 +111,5 @@ def _remove_kept_ahead(database: Rocks, new_batch: Callable[[], WriteBatch]) -> 
 
 
 def _end_of(record_key: bytes) -> bytes:
-    """Return the end of the records of the same kind."""
+    """Return the upper bound of all record keys of the same kind."""
     return bytes([record_key[0] + 1])

@@ -1,11 +1,11 @@
-"""The keyspace of a state machine from feature level 2 on: what commands do to it, and the work that goes beside them.
+"""The keyspace store for feature level 2 and later, which applies commands and does incremental maintenance.
 
-Each entry that is applied also does a part of the work that is left: it converts keys of lower levels, and removes
-history that nobody can read any more. So that is the same on all replicas, and durable with the entry. An idle
-leader appends empty entries until the work is done.
+Each applied entry also does one page of pending maintenance: converting legacy keys or sweeping compacted history.
+Maintenance is therefore identical on all replicas and atomic with the entry. An idle leader appends empty entries until
+it is done.
 
-Rule: an entry has a write of its own while there is such work, and if its command is one of `ALONE`. Both scan the
-database, which has nothing of a write before that is done.
+Rule: an entry gets its own write while maintenance is pending, or if its command is in `ALONE`. Both scan the database,
+which does not include the pending batch.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -68,18 +68,18 @@ ALONE: Final = frozenset(
         CommandKind.EXPIRE_LEASES,
     }
 )
-"""Commands that have an entry of their own."""
+"""Command kinds that need their own entry."""
 
 LONG_VALUES_BYTES: Final = 1 << 20
-"""Bytes of stored values that a transaction reads on the event loop at most, and of one that is alone in its entry."""
+"""Maximum bytes of stored values read, and of encoded size, for a range transaction applied on the event loop."""
 
 
 _new: Final = tuple.__new__
-"""Makes a named tuple of all its fields, in a quarter of the time that its class takes."""
+"""A faster constructor for named tuples. It requires all fields."""
 
 
 class Revisions(NamedTuple):
-    """The keyspace's part of the record with the applied index."""
+    """The keyspace revisions, stored in the applied index record."""
 
     latest: int
     compacted: int
@@ -87,18 +87,20 @@ class Revisions(NamedTuple):
 
 
 class HistorySize(NamedTuple):
-    """Bytes of the history: changes of keys with the versions that they replaced, before compression."""
+    """The uncompressed size of the history: all changes with the versions that they replaced."""
 
     recorded_bytes: int
-    """Of all changes that there ever were."""
+    """Bytes of all changes ever recorded."""
     kept_bytes: int
-    """Of those since the compacted revision."""
+    """Bytes of the changes since the compacted revision."""
     removed_bytes: int = 0
-    """Bytes of the others."""
+    """Bytes of the compacted changes."""
 
 
 Result = Effect | Refusal | Grant | None
-"""The result of a command, if its caller needs it. Members compare a hash of all results: no release may change one."""
+"""The result of a command, if its caller needs one. Members compare a hash of all results, so results must not change
+between releases.
+"""
 
 
 class KeyspaceStore:
@@ -117,28 +119,31 @@ class KeyspaceStore:
         self.leases = self.keyspace.leases
         self.recent = RecentChanges()
         self._has_copied = False
-        """Whether this write has keys of a copy, which the history does not record."""
+        """Whether the current write copies keys from another store, which the history does not record."""
         self.keyspace.history.size_bytes = history_bytes_before(records, revisions.latest + 1)
         self._compacted_bytes = history_bytes_before(records, revisions.compacted + self._compacts_fully)
 
     @classmethod
     def load(cls, records: Database, revisions: Revisions, level: int) -> Self:
-        """The keyspace that is in a database."""
+        """Load the keyspace from a database."""
         next_unconverted, sweep = records.get_many([UNCONVERTED_KEY, SWEEP_KEY])
         return cls(records, revisions, next_unconverted, None if sweep is None else decode_sweep(sweep), level)
 
     @classmethod
     def create(cls, records: Database, batch: Batch, level: int) -> Self:
-        """The keyspace of a state that had no revisions: all keys that are there are of the first one."""
+        """Create the keyspace for a state without revisions. All existing keys get `FIRST_REVISION`."""
         is_empty = next(iter(_all(records, UNCONVERTED)), None) is None
         if is_empty:
             return cls(records, Revisions(FIRST_REVISION, 0), None, None, level)
         batch.put(UNCONVERTED_KEY, b"")
-        # A watch from the first revision would have to report keys whose changes nobody has recorded.
+        # Start compacted, because a watch from the first revision would need changes that were never recorded.
         return cls(records, Revisions(FIRST_REVISION + 1, FIRST_REVISION + 1), b"", None, level)
 
-    def at_level(self, level: int, batch: Batch) -> "KeyspaceStore":  # noqa: ARG002  as `LegacyStore`
-        """Go on at a higher feature level, between `begin` and `end`. The last compaction becomes a full one."""
+    def at_level(self, level: int, batch: Batch) -> "KeyspaceStore":  # noqa: ARG002  matches `LegacyStore`
+        """Switch to a higher feature level. Call it between `begin` and `end`.
+
+        On reaching `LEVEL_OF_FULL_COMPACTION`, the last compaction is repeated as a full one.
+        """
         if level >= LEVEL_OF_FULL_COMPACTION and not self._compacts_fully:
             self._compacts_fully = True
             if self.keyspace.compacted_revision:
@@ -159,16 +164,19 @@ class KeyspaceStore:
 
     @property
     def is_converted(self) -> bool:
-        """Whether all keys have versions."""
+        """Whether all legacy keys have been converted."""
         return self._unconverted is None
 
     @property
     def has_work(self) -> bool:
-        """Whether the next entry does more than its commands say."""
+        """Whether a conversion or a sweep is pending."""
         return self._unconverted is not None or self._sweep is not None
 
     def is_long(self, command: Command) -> bool:
-        """Return whether a command that is alone in its entry takes too long for the event loop. Apply it next."""
+        """Return whether an `ALONE` command is too slow for the event loop.
+
+        This prefetches the command's ranges, so the command must be applied next.
+        """
         match command.kind:
             case CommandKind.RANGE_TRANSACTION if len(command.value) > LONG_VALUES_BYTES:
                 return True
@@ -187,9 +195,9 @@ class KeyspaceStore:
         return False
 
     def _read_ranges(self, ranges: list[tuple[bytes, bytes]]) -> bool:
-        """Read the ranges of the next command for it. Return False if they have too many keys."""
+        """Prefetch the next command's ranges. Return False if they are too expensive for the event loop."""
         if ranges and self._unconverted is not None:
-            # The records of keys without versions hold values of any length.
+            # Unconverted records can hold values of any size.
             return False
         left = LONG_KEYS
         for key, end in ranges:
@@ -202,7 +210,7 @@ class KeyspaceStore:
         return True
 
     def begin(self, batch: Batch, commands: Iterable[Command], step: Callable[[], None] | None = None) -> None:
-        """Put the effects of these commands into `batch`. `step`: see `Keyspace.begin`."""
+        """Prepare to apply these commands to `batch`. For `step`, see `Keyspace.begin`."""
         self._batch = batch
         self._found_revision = self.keyspace.revision
         self.keyspace.begin(
@@ -212,7 +220,7 @@ class KeyspaceStore:
         )
 
     def _unknown_keys(self, commands: Iterable[Command]) -> list[bytes]:
-        """Return the single keys that these commands name, without those of puts that are cached."""
+        """Return the single keys that these commands use, except the cached keys of plain puts."""
         recent, plain = self.keyspace.versions.recent, CommandKind.PUT
         reach = Reach()
         keys = reach.keys
@@ -232,7 +240,7 @@ class KeyspaceStore:
         return keys
 
     def apply(self, command: Command, entry: Entry) -> Result:
-        """Do what a command in `entry` says. Return its effect, or why it has none."""
+        """Apply one command of `entry`. Return its effect, a `Refusal`, or None."""
         keyspace = self.keyspace
         if command.kind is CommandKind.TRANSACTION or command.kind is CommandKind.RANGE_TRANSACTION:
             return keyspace.transact(transaction_in(command))
@@ -278,7 +286,7 @@ class KeyspaceStore:
         return None
 
     def _copy_keys(self, copied: CopiedKeys) -> Refusal | None:
-        """Begin a copy of another store, or go on with its first revision."""
+        """Start or continue copying the initial keys of another store."""
         keyspace = self.keyspace
         if self.revisions not in (Revisions(FIRST_REVISION, 0), Revisions(copied.revision, copied.revision)):
             return Refusal.OTHER_REVISION
@@ -290,7 +298,7 @@ class KeyspaceStore:
         return None
 
     def _copy_revisions(self, copied: CopiedRevisions) -> Refusal | None:
-        """Repeat revisions of another store, all of them or none."""
+        """Replay revisions of another store atomically."""
         keyspace = self.keyspace
         if copied.first_revision != keyspace.revision + 1:
             return Refusal.OTHER_REVISION
@@ -299,7 +307,7 @@ class KeyspaceStore:
             return Refusal.NO_LEASE
         for revision, transaction in enumerate(copied.transactions, copied.first_revision):
             keyspace.transact(transaction)
-            # Also after one that put a key and deleted it again.
+            # Advance even without a net change, as when the source put and deleted a key in one revision.
             keyspace.revision = revision
         return None
 
@@ -326,7 +334,7 @@ class KeyspaceStore:
         self._batch.put(SWEEP_KEY, self._sweep.encode())
 
     def end(self, last: Batch) -> None:
-        """Complete the batch, with a part of the work that is left. `last` is the part that is never written ahead."""
+        """Complete the batch and do one page of maintenance. `last` is the final batch, which is never staged."""
         batch = self._batch
         if self._unconverted is not None:
             if self._unconverted.convert_page(batch):
@@ -348,7 +356,7 @@ class KeyspaceStore:
             self.keyspace.versions.records = self._records
 
     def report_changes(self, ranges: RangeCache, on_changes: Callable[[Iterator[Change] | Span, int], None]) -> None:
-        """Report the ended leases and changed keys of the last write, as `History` has them, with the revision."""
+        """Report the last write's removed leases and key changes to the caches and callbacks."""
         self.leases.drop_ended()
         changes = self.keyspace.history.recorded
         found = self.keyspace.history.take_changes()

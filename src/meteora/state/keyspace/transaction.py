@@ -1,10 +1,10 @@
-"""Transactions as the log has them: compares, and what to do if all of them are true, and if not.
+"""Transactions and their log encoding: compares, a success branch and a failure branch.
 
-Pure. Ranges are etcd's: from `key` up to, not including, `end`; the one key if `end` is empty; all keys from `key` on
-if it is the byte 0.
+This module does no I/O. Ranges follow etcd: from `key` up to but excluding `end`. An empty `end` selects only `key`,
+and the byte 0 selects all keys from `key` on.
 
-The log has of a read only the revision that it asks for, because replicas only have to agree whether that can be read.
-The node that took the request knows the rest: `Read.query` and `shows_previous`, which only shape the response.
+For a read, the log stores only the requested revision, because replicas only need to agree on whether it is readable.
+`Read.query` and `shows_previous` affect only the response, and stay on the node that received the request.
 """
 
 import struct
@@ -18,10 +18,10 @@ from meteora.errors import Corruption
 from meteora.state.keyspace.query import Query
 
 FROM_KEY: Final = b"\x00"
-"""The end of a range of all keys from `key` on."""
+"""The range end that selects all keys from `key` on."""
 
 MAX_DEPTH: Final = 128
-"""Transactions within one another: each needs an operation of the one around it."""
+"""Maximum nesting depth of transactions. Each level uses one operation of its parent."""
 
 
 class Target(IntEnum):
@@ -39,7 +39,7 @@ class Target(IntEnum):
 
 
 class Relation(IntEnum):
-    """How it must stand to what is given; the numbers are in the log."""
+    """The comparison operator. The numbers are stored in the log."""
 
     EQUAL = 0
     GREATER = 1
@@ -55,12 +55,12 @@ class Compare(NamedTuple):
     key: bytes
     end: bytes = b""
     number: int = 0
-    """For all targets but `VALUE`."""
+    """The operand for all targets except `VALUE`."""
     value: bytes = b""
 
 
 class Put(NamedTuple):
-    """Gives a key a value and a lease."""
+    """An operation that sets a key's value and lease."""
 
     key: bytes
     value: bytes = b""
@@ -71,7 +71,7 @@ class Put(NamedTuple):
 
 
 class Delete(NamedTuple):
-    """Deletes the keys of a range."""
+    """An operation that deletes a key or a range."""
 
     key: bytes
     end: bytes = b""
@@ -79,7 +79,7 @@ class Delete(NamedTuple):
 
 
 class Read(NamedTuple):
-    """Reads at a revision; 0 or less: as the transaction finds the keys."""
+    """An operation that reads at a revision. 0 or less reads the state at that point in the transaction."""
 
     revision: int = 0
     query: Query | None = None
@@ -90,7 +90,7 @@ class Transaction(NamedTuple):
 
     compares: tuple[Compare, ...]
     success: "tuple[Operation, ...]"
-    """Happens if all compares are true, and so if there are none."""
+    """Operations to run if all compares are true or there are none."""
     failure: "tuple[Operation, ...]"
 
 
@@ -107,12 +107,12 @@ _KEEPS_VALUE, _KEEPS_LEASE = 1, 2
 _TARGETS: Final = list(Target)
 _RELATIONS: Final = list(Relation)
 
-# As in `meteora.state.command`: half the time of a class's own constructor.
+# Twice as fast as the class constructor (see `meteora.state.command`).
 _new = tuple.__new__
 
 
 def alone(operation: Operation) -> Transaction:
-    """Return the transaction that does one thing."""
+    """Wrap one operation in an unconditional transaction."""
     return _new(Transaction, ((), (operation,), ()))
 
 
@@ -131,18 +131,18 @@ def parts_of(transaction: Transaction) -> list[Part]:
 
 
 class Reach:
-    """The keys that transactions name, on any branch."""
+    """The keys and ranges that transactions may compare or change, on any branch."""
 
     __slots__ = ("deleted_ranges", "has_counts", "has_last_changes", "has_puts", "keys", "ranges", "read_values")
 
     def __init__(self, transaction: Transaction | None = None) -> None:
         self.keys: list[bytes] = []
-        """The single keys that they may compare or change, some of them twice."""
+        """Single keys that may be compared or changed, possibly with duplicates."""
         self.ranges: list[tuple[bytes, bytes]] = []
-        """The ranges that they may compare or delete, but for single keys."""
+        """Ranges that may be compared or deleted."""
         self.deleted_ranges: list[tuple[bytes, bytes]] = []
         self.read_values: list[bytes] = []
-        """The keys whose stored values they may copy or order, however long those are."""
+        """Keys whose stored values, of any size, may be read for `keeps_value` or an ordering compare."""
         self.has_puts = False
         self.has_counts = False
         self.has_last_changes = False
@@ -172,7 +172,7 @@ class Reach:
             self.has_counts = True
         elif compare.target is Target.LAST_CHANGE:
             self.has_last_changes = True
-            # It scans the key's deletions, and a scan needs an entry of its own.
+            # This compare scans the key's deletion markers, and a scan needs its own entry.
             self.ranges.append((compare.key, compare.key + b"\x00"))
         if compare.target is Target.VALUE and compare.relation in (Relation.GREATER, Relation.LESS):
             self.read_values.append(compare.key)
@@ -185,7 +185,7 @@ class Reach:
 
 
 def is_in_range(key: bytes, start: bytes, end: bytes) -> bool:
-    """Whether a range has a key."""
+    """Return whether a range contains a key."""
     if not end:
         return key == start
     return key >= start and (end == FROM_KEY or key < end)
@@ -198,7 +198,7 @@ def prefix_range(prefix: bytes) -> tuple[bytes, bytes]:
 
 
 def taken(transaction: Transaction, succeeds: Callable[[Transaction], bool]) -> list[Put | Delete | Read]:
-    """Return the operations that take place. `succeeds` is asked once for each transaction that does, in order."""
+    """Return the operations on the chosen branches. Call `succeeds` once per executed transaction, in order."""
     operations: list[Put | Delete | Read] = []
     for operation in transaction.success if succeeds(transaction) else transaction.failure:
         if isinstance(operation, Transaction):
@@ -209,10 +209,10 @@ def taken(transaction: Transaction, succeeds: Callable[[Transaction], bool]) -> 
 
 
 def may_change_twice(transaction: Transaction) -> bool:
-    """Whether it may put a key twice, or put and delete it, on any branch. It may delete a key twice."""
+    """Return whether any branch may put a key twice, or both put and delete it. Two deletes are allowed."""
     try:
         for branch in (transaction.success, transaction.failure):
-            # A put or a delete alone changes no key twice.
+            # A single put or delete cannot change a key twice.
             if len(branch) > 1 or (branch and isinstance(branch[0], Transaction)):
                 _changes_of(branch)
     except _ChangedTwiceError:
@@ -221,7 +221,7 @@ def may_change_twice(transaction: Transaction) -> bool:
 
 
 class _ChangedTwiceError(Exception):
-    """An operation changes a key that another one changes."""
+    """Two operations change the same key."""
 
 
 def _changes_of(operations: "Iterable[Operation]") -> tuple[set[bytes], list[Delete]]:
@@ -235,7 +235,7 @@ def _changes_of(operations: "Iterable[Operation]") -> tuple[set[bytes], list[Del
         elif isinstance(operation, Delete):
             deletes.append((operation, position))
         elif isinstance(operation, Transaction):
-            # Only one of its branches takes place, so they may change the same keys.
+            # Only one of the nested branches runs, so both may change the same keys.
             for keys, ranges in map(_changes_of, (operation.success, operation.failure)):
                 if any(puts.setdefault(key, position) != position for key in keys):
                     raise _ChangedTwiceError
@@ -246,9 +246,9 @@ def _changes_of(operations: "Iterable[Operation]") -> tuple[set[bytes], list[Del
 
 
 def _ensure_apart(puts: dict[bytes, int], deletes: list[tuple[Delete, int]]) -> None:
-    """Raise `_ChangedTwiceError` if a delete has a key that the operation at another position puts."""
+    """Raise `_ChangedTwiceError` if a delete covers a key that an operation at another position puts."""
     keys = sorted(puts)
-    # Neighbouring keys of one operation are a run, so the ends of a range show whether it has keys of several.
+    # Adjacent keys of one operation form a run, so a range's endpoints show whether it spans several operations.
     runs = list(accumulate([puts[one] != puts[other] for one, other in pairwise(keys)], initial=0))
     for (key, end, _), position in deletes:
         first = bisect_left(keys, key)
@@ -258,7 +258,7 @@ def _ensure_apart(puts: dict[bytes, int], deletes: list[tuple[Delete, int]]) -> 
 
 
 def encode(transaction: Transaction) -> bytes:
-    """Return the value of its command."""
+    """Encode a transaction as a command value."""
     pieces: list[bytes] = []
     _encode(transaction, pieces)
     return b"".join(pieces)
@@ -283,7 +283,7 @@ def _encode(transaction: Transaction, pieces: list[bytes]) -> None:
 
 
 def decode(data: bytes) -> Transaction:
-    """Return the transaction in a command's value. Raise `Corruption` if it is anything but a whole one."""
+    """Decode a command value. Raise `Corruption` unless it is exactly one valid transaction."""
     reader = _Reader(data)
     try:
         transaction = reader.transaction(0)
@@ -295,7 +295,7 @@ def decode(data: bytes) -> Transaction:
 
 
 class _Reader:
-    """Takes a transaction apart."""
+    """A transaction decoder."""
 
     def __init__(self, data: bytes) -> None:
         self._data = data

@@ -1,12 +1,12 @@
-"""Plans the changes that return keys to an earlier state. Blocks; for a thread.
+"""Undo plans, which restore keys to an earlier state. The functions block, so run them on a thread.
 
-An undo is one transaction. Its compares say that nobody has put or deleted any of its keys since the plan.
+An undo is one transaction. Its compares verify that none of its keys was put or deleted since the plan was made.
 
 Rules:
 
-- A plan depends only on two revisions. So each node makes the same transaction of it, also for a retry.
-- A plan changes no key that has a lease or had one: its owner may be gone, or may have taken a lock by it.
-- A plan ends at the first key that exceeds a limit, or the rights of its caller.
+- A plan depends only on the state at two revisions, so every node derives the same transaction, even on a retry.
+- A plan skips keys that have a lease at either revision, because the owner may be gone or may use the key as a lock.
+- Planning fails at the first key that exceeds a limit or that the caller has no permission for.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -33,18 +33,18 @@ from meteora.state.keyspace.transaction import Compare, Delete, Put, Relation, T
 from meteora.state.users import Access
 
 MAX_KEYS: Final = 20_000
-"""Keys of a plan, with those that it skips."""
+"""Maximum keys in a plan, including skipped keys."""
 
 MAX_BYTES: Final = 24 << 20
-"""Bytes of a plan's values, and twice those of its keys. Its log entry has to fit one message to a peer."""
+"""Maximum bytes of a plan, with keys counted twice. Its log entry must fit in one peer message."""
 
 
 class Undo(NamedTuple):
-    """The keys to return, and their destination."""
+    """The keys to restore, and the revision to restore them to."""
 
     to_revision: int
     keys: tuple[bytes, bytes] | None
-    """A range. None: the keys that the revision after `to_revision` has changed."""
+    """The key range, or None for the keys changed by the revision after `to_revision`."""
 
 
 class Action(IntEnum):
@@ -58,40 +58,40 @@ class Action(IntEnum):
 
 
 class Step(NamedTuple):
-    """The part of a plan for one key."""
+    """The planned action for one key."""
 
     key: bytes
     action: Action
     earlier: bytes
-    """The version at the revision to return to; empty if there was no such key."""
+    """The version at the target revision, or empty if the key did not exist."""
     mod_revision: int
     """The key's revision when the plan was made; 0 if there was no such key."""
 
     @property
     def is_skipped(self) -> bool:
-        """Whether the key stays as it is."""
+        """Whether the undo leaves the key unchanged."""
         return self.action in (Action.LEASED, Action.CHANGED)
 
     @property
     def access(self) -> Access:
-        """The access to the key that the caller needs."""
+        """The permission that the caller needs on the key."""
         return Access.READ if self.is_skipped else Access.READWRITE
 
     @property
     def value_bytes(self) -> int:
-        """Length of the value that the key gets."""
+        """Bytes of the value to restore."""
         return _value_bytes(self.earlier) if self.earlier and not self.is_skipped else 0
 
 
 May = Callable[[Access, bytes], bool]
-"""Returns whether the caller has an access to a key."""
+"""A predicate for whether the caller has a permission on a key."""
 
 _Versions = tuple[bytes, bytes, bytes]
 """A key, its earlier version, and its version when the plan is made. Each is empty if there is no such key."""
 
 
 def plan(undo: Undo, planned_at: int, may: May, view: View, revisions: Revisions) -> list[Step]:
-    """Return the steps from the keys at `planned_at` back to the earlier ones, in the order of their keys.
+    """Return the steps that restore the keys from `planned_at` to the target revision, in key order.
 
     Raises `HistoryGone`, `InvalidRequest`, `PermissionDenied` or `TooCostly`.
     """
@@ -168,7 +168,7 @@ def _has_changed(view: View, key: bytes, mod_revision: int, after: int, until: i
 
 
 def conflicts(steps: Iterable[Step], planned_at: int, view: View, revisions: Revisions) -> list[bytes]:
-    """Return the keys that a plan would change, and that others have changed since it was made."""
+    """Return the keys that a plan would change but that were modified since it was made."""
     found = []
     for step in steps:
         if not step.is_skipped:
@@ -182,7 +182,7 @@ def conflicts(steps: Iterable[Step], planned_at: int, view: View, revisions: Rev
 
 
 def transaction_of(steps: Iterable[Step], planned_at: int, view: View) -> Transaction:
-    """Return the transaction that carries out a plan if all its keys are as planned."""
+    """Return the transaction that executes a plan if none of its keys has changed."""
     taken = [step for step in steps if not step.is_skipped]
     compares = (is_unchanged(step, planned_at) for step in taken)
     changes = (Put(key, value_of(view, key, earlier)) if earlier else Delete(key) for key, _, earlier, _ in taken)
@@ -190,7 +190,7 @@ def transaction_of(steps: Iterable[Step], planned_at: int, view: View) -> Transa
 
 
 def is_unchanged(step: Step, planned_at: int) -> Compare:
-    """Return the condition that nobody has put or deleted a key since the plan."""
+    """Return a compare that holds if the key was neither put nor deleted since the plan was made."""
     if step.mod_revision:
         return Compare(Target.MOD_REVISION, Relation.EQUAL, step.key, number=step.mod_revision)
     # A key that is still absent may have been created and deleted again.

@@ -1,6 +1,6 @@
-"""Keys, their bytes and the bytes of their history, by prefix.
+"""Usage statistics by prefix: key count, data size and history size.
 
-Each page is read from a view of its own, so a count holds nothing back, and is not of one instant.
+Each page uses its own view, so a count does not pin old data, but it is not a point-in-time result.
 """
 
 from collections.abc import Callable
@@ -23,11 +23,11 @@ from meteora.state.keyspace.transaction import prefix_range
 KEPT_ROWS: Final = 2_000
 
 PAGE_BYTES: Final = 256 << 10
-"""Bytes of records after which other work gets the thread."""
+"""Bytes of records to count before yielding the thread to other work."""
 
 
 class Usage:
-    """One count. A row has keys, bytes, and bytes of history."""
+    """One usage count. Each row holds a key count, data bytes and history bytes."""
 
     def __init__(self, prefix: bytes, grouping: Grouping) -> None:
         self.end = prefix_range(prefix)[1]
@@ -36,14 +36,14 @@ class Usage:
         self._grouping = grouping
         self._lower, self._upper = latest_range(prefix, self.end)
         self._history: tuple[bytes, bytes] | None = None
-        """The records of changes that are left to count; None before the first page."""
+        """Bounds of the change records left to count, or None before the first page."""
         self.rows: Tally[bytes] = Tally(KEPT_ROWS, lambda row: row[1] + row[2])
         self.keys = self.size_bytes = self.history_bytes = 0
 
     def count_page(self, view: View, revisions: Revisions, step: Callable[[], None]) -> bool:
-        """Count some more records, and return whether any are left. Blocks; for a thread.
+        """Count the next page of records, and return whether any remain. Blocks, so run it on a thread.
 
-        The history comes first. Keys come in their order, so their rows are complete before any is dropped.
+        The history is counted first. Keys follow in order, so their rows are complete before any row is evicted.
         """
         lower, upper = self._history or (CHANGES, changes_key(revisions.latest + 1, 0))
         left_bytes = PAGE_BYTES

@@ -1,4 +1,4 @@
-"""The two views that the reader gives a query: of the caches, and of the disk. A query runs the same on both."""
+"""The cache view and the disk view that the reader passes to queries. The same query code runs on both."""
 
 from collections.abc import Callable, Container, Iterator
 from typing import Any, Final
@@ -12,25 +12,27 @@ from meteora.state.keyspace.reads import View, undo
 from meteora.state.keyspace.records import LATEST, inline_value, is_inline
 
 SMALL_KEYS: Final = 256
-"""Keys of a small range. It is cached as a whole, whatever a request wants of it."""
+"""Maximum keys of a small range, which is cached whole even if a request needs only part of it."""
 
 SORTED_KEYS: Final = 1_000
-"""The same for a request that sorts or filters, and so reads all keys anyway. The event loop may sort so many."""
+"""The `SMALL_KEYS` limit for a request that sorts or filters, and therefore reads all keys anyway. The event loop may
+sort this many.
+"""
 
 BRIEF_PAIRS: Final = 32
-"""Keys of a range in a brief query of the caches."""
+"""Maximum keys per range in a brief query on the caches."""
 
 MAX_CACHED_RANGES: Final = 4
-"""Ranges, or pages of them, that one query reads from the cache. With more, a thread answers."""
+"""Maximum ranges or pages that one query reads from the cache. A query that needs more runs on a thread."""
 
 COUNT_STEPS: Final = 100
-"""Steps that each step of `View.count` counts for."""
+"""Steps charged for each `step` callback from `View.count`."""
 
 READ_IN_STEP: Final = 2
-"""Records of a page that count for one step, because they are read in one go."""
+"""Records per step when they are read in bulk as a page."""
 
 BYTES_IN_STEP: Final = 768
-"""Bytes that are read and encoded in the same time."""
+"""Bytes that can be read and encoded in the time of one step."""
 
 
 class NotCached(Exception):
@@ -38,7 +40,7 @@ class NotCached(Exception):
 
 
 class CachedView:
-    """The caches as a `View`. A read of any other record raises `NotCached`."""
+    """A `View` of the caches. A cache miss raises `NotCached`."""
 
     def __init__(
         self, versions: LatestVersions, ranges: RangeCache, recent: RecentChanges, counts: Counts, leases: Leases
@@ -66,14 +68,14 @@ class CachedView:
         return RecentView(self, {LATEST + key: old for key, old in undone.items()})
 
     def take_steps(self, count: int) -> None:
-        """Count nothing: the work on the caches has bounds of its own."""
+        """Do nothing, because cache reads have their own limits."""
 
     def lease_prefix(self, lease: int) -> bytes | None:
         """Return a prefix of all keys of a lease; None if it is known to have no keys."""
         return self._leases.prefix(lease)
 
     def get(self, key: bytes) -> bytes | None:
-        """As `View`."""
+        """Return a cached latest version. Any other record raises `NotCached`."""
         if not key.startswith(LATEST):
             raise NotCached
         return self._record(key[len(LATEST) :])
@@ -88,7 +90,7 @@ class CachedView:
         return inline_value(record)
 
     def pairs(self, lower: bytes, upper: bytes) -> list[bytes]:
-        """Return the keys with lower <= record key < upper, as `encode_pair` does."""
+        """Return the pairs with lower <= record key < upper, encoded by `encode_pair`."""
         pairs = self._ranges.read(lower, upper)
         self._ranges_left -= 1
         if pairs is None or self._ranges_left < 0 or (self._is_brief and len(pairs) > BRIEF_PAIRS):
@@ -102,15 +104,15 @@ class CachedView:
             raise NotCached from None
 
     def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:  # noqa: ARG002
-        """As `View`."""
+        """Raise `NotCached`, because large values require the database."""
         raise NotCached
 
     def scan(self, *_: Any, **__: Any) -> Iterator[tuple[bytes, bytes]]:
-        """As `View`."""
+        """Raise `NotCached`, because scans require the database."""
         raise NotCached
 
     def page(self, lower: bytes, upper: bytes, count: int) -> list[tuple[bytes, bytes]]:
-        """As `View`, for small ranges."""
+        """Return the first `count` records of a small cached range."""
         records = self._ranges.records(lower, upper, count, BRIEF_PAIRS if self._is_brief else SORTED_KEYS)
         self._ranges_left -= 1
         if records is None or self._ranges_left < 0:
@@ -118,32 +120,32 @@ class CachedView:
         return records
 
     def count(self, *_: Any, **__: Any) -> int:
-        """As `View`."""
+        """Raise `NotCached`, because counting requires the database."""
         raise NotCached
 
 
 class RecentView:
-    """The caches as they were some changes ago, for single keys and small ranges. Other reads raise `NotCached`."""
+    """The caches at a recent revision, for single keys and small ranges. Other reads raise `NotCached`."""
 
     def __init__(self, present: CachedView, undone: dict[bytes, bytes]) -> None:
-        """`undone` has the earlier records of all keys that have changed since; empty ones for new keys."""
+        """Overlay `undone`, the old records of all keys changed since that revision (empty for new keys)."""
         self._present = present
         self._undone = undone
 
     def get(self, key: bytes) -> bytes | None:
-        """As `View`."""
+        """See `View.get`."""
         return (self._undone[key] or None) if key in self._undone else self._present.get(key)
 
     def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:  # noqa: ARG002
-        """As `View`."""
+        """Raise `NotCached`, because large values require the database."""
         raise NotCached
 
     def scan(self, *_: Any, **__: Any) -> Iterator[tuple[bytes, bytes]]:
-        """As `View`."""
+        """Raise `NotCached`, because scans require the database."""
         raise NotCached
 
     def page(self, lower: bytes, upper: bytes, count: int) -> list[tuple[bytes, bytes]]:
-        """As `View`."""
+        """See `View.page`."""
         undone = self._undone
         records = [each for each in self._present.page(lower, upper, count + len(undone)) if each[0] not in undone]
         records += [(key, old) for key, old in undone.items() if old and lower <= key < upper]
@@ -151,14 +153,14 @@ class RecentView:
         return records[:count]
 
     def count(self, lower: bytes, upper: bytes, _: Callable[[], None] = lambda: None) -> int:
-        """As `View`."""
+        """See `View.count`."""
         return len(self.page(lower, upper, SORTED_KEYS + len(self._undone)))
 
 
 class DiskView:
-    """A view of the database that reports its work in steps: one for each record, and more for long ones.
+    """A database view that reports its work in steps: about one per record, and more for large records.
 
-    So long reads can pause, and brief ones have an end.
+    The steps let long reads pause and put a limit on brief reads.
     """
 
     def __init__(
@@ -168,41 +170,41 @@ class DiskView:
         self.counts = counts
         self.take_steps = take_steps
         self.runs = runs
-        """Takes the ranges that are read, if they are to be cached."""
+        """Output list for the ranges to cache, or None if caching is disabled."""
 
     def lease_prefix(self, lease: int) -> bytes | None:  # noqa: ARG002
-        """As `CachedView`. The database has no prefixes, and every key begins with the empty one."""
+        """Return the empty prefix, which matches every key. The database does not store lease prefixes."""
         return b""
 
     def pairs(self, lower: bytes, upper: bytes) -> None:
-        """Return None: the database has no encoded keys."""
+        """Return None, because the database has no pre-encoded pairs."""
 
     def get(self, key: bytes) -> bytes | None:
-        """As `View`."""
+        """See `View.get`."""
         value = self._view.get(key)
         self.take_steps(1 if value is None else 1 + len(value) // BYTES_IN_STEP)
         return value
 
     def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:
-        """As `View`. The caller knows the lengths of the values, and has counted them before."""
+        """See `View.get_fixed`. The caller has already charged steps for the value sizes."""
         self.take_steps(len(keys))
         return self._view.get_fixed(keys)
 
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """As `View`."""
+        """See `View.scan`."""
         for pair in self._view.scan(lower, upper, backwards=backwards):
             self.take_steps(1 + len(pair[1]) // BYTES_IN_STEP)
             yield pair
 
     def page(self, lower: bytes, upper: bytes, count: int) -> list[tuple[bytes, bytes]]:
-        """As `View`."""
+        """See `View.page`."""
         found = self._view.page(lower, upper, count)
         size_bytes = sum([len(record) for _, record in found])
         self.take_steps(max(1, len(found) // READ_IN_STEP, size_bytes // BYTES_IN_STEP))
         return found
 
     def count(self, lower: bytes, upper: bytes, _: Callable[[], None] = lambda: None) -> int:
-        """As `View`."""
+        """See `View.count`."""
         return self._view.count(lower, upper, lambda: self.take_steps(COUNT_STEPS))
 
 

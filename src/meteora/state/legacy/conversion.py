@@ -1,11 +1,11 @@
-"""Takes over the keys that feature levels below 2 have left, beside the work.
+"""Incremental conversion of the keys written below feature level 2.
 
-Below level 2 a key's value stands under `k` and the key, without a header. The instant at which the level is raised is
-revision 1: every key that is there was created by it. To rewrite them all takes long. So each entry that is applied
-converts a page of them, in their order, and until the last one the state has both forms.
+Below level 2, a value is stored under `k` plus its key, without a header. When the level is raised, all existing keys
+count as created at revision 1. Rewriting them all at once would be slow, so each applied entry converts one page in key
+order. The state has both formats until the last page is done.
 
-Until then `Unconverted` stands between the keyspace and the database. It shows the old records as versions of revision
-1, and removes the old record of a key whenever a version of that key is written.
+During the conversion, `Unconverted` sits between the keyspace and the database. It presents legacy records as versions
+at revision 1, and removes a key's legacy record whenever the key is written.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -31,13 +31,13 @@ from meteora.state.keyspace.records import (
 UNCONVERTED: Final = b"k"
 
 UNCONVERTED_KEY: Final = b"mlegacy"
-"""The record of the next key to convert. It is there until all are."""
+"""Key of the record that holds the next key to convert. It exists until the conversion is complete."""
 
 FIRST_REVISION: Final = 1
-"""The revision that created all keys which were there before there were revisions."""
+"""The create revision of all keys that predate revisions."""
 
 PAGE_KEYS: Final = 200
-"""Keys that are converted in one write: it holds up the loop for some 0.3 ms."""
+"""Keys converted per write. A page blocks the event loop for about 0.3 ms."""
 
 _END: Final = bytes([UNCONVERTED[0] + 1])
 _FIRST: Final = encode_revision(FIRST_REVISION)
@@ -45,7 +45,7 @@ _FIRST_LARGE: Final = large_key(FIRST_REVISION, b"")
 
 
 def converted(value: bytes) -> bytes:
-    """The record of the first version of a key with this value."""
+    """Return the version record for a legacy key with this value."""
     return Version(FIRST_REVISION, FIRST_REVISION, 1, 0, 0, apart_bytes_of(value)).encode(value)
 
 
@@ -54,7 +54,7 @@ _Scan = Callable[[bytes, bytes], _Pairs]
 
 
 class Unconverted:
-    """The records of a state, with the keys from `next_key` on perhaps not converted."""
+    """The records of a state in which keys from `next_key` on may still be in the legacy format."""
 
     def __init__(self, records: Records, next_key: bytes) -> None:
         self._records = records
@@ -62,10 +62,10 @@ class Unconverted:
         self._page: dict[bytes, bytes] = {}
         """Keys to be converted with this batch, and their values."""
         self._page_end: bytes | None = None
-        """Where the next page begins; None if there is none."""
+        """The start key of the next page, or None after the last page."""
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """As `Records`."""
+        """Return the records under `keys`, falling back to legacy records."""
         found = self._records.get_many(keys)
         missing = [place for place, record in enumerate(found) if record is None and self._may_be_old(keys[place])]
         old = self._records.get_many([UNCONVERTED + _key_of(keys[place]) for place in missing]) if missing else []
@@ -79,20 +79,20 @@ class Unconverted:
         return record_key.startswith((LATEST, _FIRST_LARGE)) and _key_of(record_key) >= self.next_key
 
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """As `Records`; versions ascending only."""
+        """Scan records, including legacy keys. Latest versions can only be scanned in ascending order."""
         if lower.startswith(LATEST):
             return _merged(self._records.scan, lower, upper)
         return self._records.scan(lower, upper, backwards=backwards)
 
     def begin(self, batch: Batch) -> Batch:
-        """A batch that does the same as `batch`, and removes the old record of each key that changes."""
+        """Load the next page, and wrap `batch` so that changing a key also removes its legacy record."""
         page = list(islice(self._records.scan(UNCONVERTED + self.next_key, _END), PAGE_KEYS))
         self._page = {record_key[1:]: value for record_key, value in page}
         self._page_end = page[-1][0][1:] + b"\x00" if len(page) == PAGE_KEYS else None
         return _Removing(batch, self._records, self._page)
 
     def convert_page(self, batch: Batch) -> bool:
-        """Convert the next keys, but for those that this batch has changed. Returns whether there are more."""
+        """Convert the current page, except for keys that this batch changed. Return whether more may remain."""
         for key, value in self._page.items():
             batch.put(latest_key(key), converted(value))
             if len(value) > INLINE_BYTES:
@@ -136,20 +136,20 @@ class _Removing:
         self._batch.delete(UNCONVERTED + key)
 
     def _keep_value(self, key: bytes) -> None:
-        """History needs the long value of a key that changes: put it into a record of its own, if it is in none."""
+        """Copy a changing key's large value from its legacy record, if any, because the history needs it."""
         (value,) = self._records.get_many([UNCONVERTED + key])
         if value is not None:
             self._batch.put(large_key(FIRST_REVISION, key), value)
 
 
 class UnconvertedView:
-    """A view of such a state."""
+    """A view of a partially converted state."""
 
     def __init__(self, view: View) -> None:
         self._view = view
 
     def get(self, key: bytes) -> bytes | None:
-        """As `View`."""
+        """Return the record under a key, falling back to the legacy record."""
         record = self._view.get(key)
         if record is not None or not key.startswith((LATEST, _FIRST_LARGE)):
             return record
@@ -157,33 +157,33 @@ class UnconvertedView:
         return converted(value) if value is not None and key.startswith(LATEST) else value
 
     def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:
-        """As `View`."""
+        """See `View.get_fixed`."""
         return [self.get(key) for key in keys]
 
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
-        """As `View`; versions ascending only."""
+        """Scan records, including legacy keys. Latest versions can only be scanned in ascending order."""
         if lower.startswith(LATEST):
             return _merged(self._view.scan, lower, upper)
         return self._view.scan(lower, upper, backwards=backwards)
 
     def page(self, lower: bytes, upper: bytes, count: int) -> list[tuple[bytes, bytes]]:
-        """As `View`."""
+        """See `View.page`."""
         return list(islice(self.scan(lower, upper), count))
 
     def count(self, lower: bytes, upper: bytes, step: Callable[[], None] = lambda: None) -> int:
-        """As `View`."""
+        """See `View.count`."""
         count = self._view.count(lower, upper, step)
         return count + self._view.count(*_unconverted_range(lower, upper), step) if lower.startswith(LATEST) else count
 
 
 def _merged(scan: _Scan, lower: bytes, upper: bytes) -> _Pairs:
-    """The versions in a range of records, with those that are not converted. No key has both."""
+    """Merge the converted and legacy versions in a range. No key has both."""
     old = ((latest_key(key[1:]), converted(value)) for key, value in scan(*_unconverted_range(lower, upper)))
     return merge(scan(lower, upper), old, key=lambda pair: pair[0])
 
 
 def _unconverted_range(lower: bytes, upper: bytes) -> tuple[bytes, bytes]:
-    """Return where the old records are of a range of versions."""
+    """Return the bounds of the legacy records for a range of latest versions."""
     return UNCONVERTED + lower[1:], UNCONVERTED + upper[1:] if upper.startswith(LATEST) else _END
 
 

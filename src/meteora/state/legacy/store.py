@@ -1,6 +1,7 @@
 """The keys of a state machine at feature levels 0 and 1: plain values, without revisions, leases or caches.
 
-Rule: these levels are closed. Members of earlier releases compute the same records and the same rolling hash.
+Rule: the behavior at these levels is frozen. Members that run earlier releases must compute the same records and the
+same rolling hash.
 """
 
 from collections.abc import Callable, Sequence
@@ -16,7 +17,7 @@ from meteora.state.result import Applied, Outcome, WriteResult, encode_outcome
 
 
 class LegacyStore:
-    """The stand-in for `KeyspaceStore` below the level of revisions. Its leases stay empty."""
+    """The substitute for `KeyspaceStore` below feature level 2. It never has leases."""
 
     def __init__(self, records: Database) -> None:
         self._records = records
@@ -42,7 +43,7 @@ def build_legacy_batch(
     results: list[Applied] = []
     for entry in entries:
         not_done, result = b"", WriteResult(entry.index)
-        # The entry with which a leader opens its term has no data.
+        # The no-op entry at the start of a leader's term has no data.
         for number, command in enumerate(commands_of(entry) if entry.data else []):
             outcome = judge(command) if command.client_id else Outcome.APPLIED
             if outcome is Outcome.APPLIED:

@@ -1,15 +1,15 @@
-"""Ranges of keys in memory, encoded for responses, so that to read one again takes a search and a join.
+"""A cache of key ranges, pre-encoded for responses, so that a repeated read costs only a search and a join.
 
-Without this cache, a range takes 4 times the CPU.
+Without this cache, a range read takes 4 times the CPU.
 
-A run has all keys from its lower bound up to its upper one, in their order. A thread has read them for a request,
-and the run follows the changes since. Runs do not overlap. Bounds and keys are record keys: they begin with `LATEST`.
+A run holds all keys between its lower and upper bounds, in order. A reader thread loads it for a request, and later
+changes keep it up to date. Runs do not overlap. Bounds and keys are record keys, so they start with `LATEST`.
 
 Invariants:
 
-- Changes that are noted, and not made yet, are made before a run is read.
-- The changes since a reading began are made in what it has read, because the database may have had them or not.
-- A put of a long value removes the run of its key: changes do not have these values.
+- Pending changes are applied before a run is read.
+- Changes made since a database read started are replayed on its result, because the read may have missed them.
+- A put of a large value drops the run that covers its key, because changes do not include large values.
 """
 
 from bisect import bisect_left, bisect_right
@@ -20,24 +20,24 @@ from meteora.state.keyspace.pairs import encode_pair
 from meteora.state.keyspace.records import LATEST, inline_value, is_deletion, is_inline
 
 MAX_BYTES: Final = 32 << 20
-"""Bytes of all runs."""
+"""Maximum total bytes of all runs."""
 
 PAIR_BYTES: Final = 200
-"""Bytes that a pair takes beside its encoding and its key."""
+"""Memory overhead in bytes per cached pair."""
 
 MAX_RANGES: Final = 16_384
 
 MAX_BOUNDS_BYTES: Final = 1_024
-"""Bytes of the two bounds of a run. Longer ones are not worth their memory."""
+"""Maximum combined bytes of a run's two bounds. Longer bounds are not worth the memory."""
 
 JOINED_KEYS: Final = 1_000
-"""Keys of two neighbouring runs that become one. A run that grows to twice as many is split."""
+"""Maximum total keys of two adjacent runs that are joined. A run that grows to twice this size is split."""
 
 MAX_PARTS: Final = 3_000
-"""Parts of changes, three of each, that wait to be made: one or two milliseconds' work. Beyond, runs are forgotten."""
+"""Maximum pending change parts (three per change): 1 to 2 ms of work. Beyond this, all runs are dropped."""
 
 MAX_KEYS: Final = 10_000
-"""Keys that are read at once: a thread reads longer ranges."""
+"""Approximate limit on the keys in one cache read. A thread reads larger ranges."""
 
 
 class Run:
@@ -54,12 +54,12 @@ class Run:
         """Each key as `encode_pair` returns it."""
 
     def size_bytes(self) -> int:
-        """Return about the memory that the run takes."""
+        """Estimate the run's memory use."""
         return sum([_size_bytes(key, pair) for key, pair in zip(self.keys, self.pairs, strict=True)])
 
 
 def _size_bytes(key: bytes, pair: bytes) -> int:
-    """Return the memory of a key. Its record is about as long as its pair."""
+    """Estimate the memory use of one key. Its record is about as large as its pair."""
     return PAIR_BYTES + len(key) + 2 * len(pair)
 
 
@@ -69,25 +69,25 @@ class RangeCache:
     def __init__(self) -> None:
         self._lowers: list[bytes] = []
         self._runs: list[Run] = []
-        """Ascending, and beside them where they begin."""
+        """The runs in key order. `_lowers` holds their lower bounds."""
         self._size_bytes = 0
         self._next_evicted = 0
         self._changes: list[bytes] = []
-        """Parts of the changes that the runs lack: key, new version, old version, and so on."""
+        """Pending changes as a flat list of (key, new version, old version) triples."""
         self._readings = 0
-        """Readings under way."""
+        """Number of database reads in progress."""
         self._latest: list[bytes] = []
-        """Parts of the latest changes while there are readings, as many as are kept."""
+        """The last `MAX_PARTS` change parts, recorded only while database reads are in progress."""
         self._latest_begin = 0
-        """How many parts there were before these."""
+        """Position of the start of `_latest` in the sequence of all recorded parts."""
 
     def note(self, changes: Sequence[Sequence[bytes]]) -> None:
-        """Take the changes of a write, as lists of their parts."""
+        """Queue the changes of a write, given as flat lists of parts."""
         if self._runs:
             for parts in changes:
                 self._changes += parts
             if len(self._changes) > MAX_PARTS:
-                # Hardly anybody reads ranges.
+                # Range reads are too rare to justify maintaining the cache.
                 self._drop_runs()
         if self._readings:
             for parts in changes:
@@ -95,10 +95,10 @@ class RangeCache:
             self._drop_latest(len(self._latest) - MAX_PARTS)
 
     def forget(self) -> None:
-        """Forget everything, because the changes of a write are not known one by one."""
+        """Clear the cache after a write whose individual changes are unavailable."""
         self._drop_runs()
         self._drop_latest(len(self._latest))
-        # So all readings under way began earlier.
+        # Invalidate all reads in progress.
         self._latest_begin += 1
 
     def _drop_latest(self, count: int) -> None:
@@ -110,12 +110,12 @@ class RangeCache:
         self._lowers, self._runs, self._changes, self._size_bytes = [], [], [], 0
 
     def begin(self) -> int:
-        """Begin a reading, before the thread does. Return what `end` needs."""
+        """Register a database read before its thread starts. Return a token for `end`."""
         self._readings += 1
         return self._latest_begin + len(self._latest)
 
     def end(self, reading: int, found: Sequence[Run]) -> None:
-        """Cache what a reading has found, unless it is outdated by more changes than are kept."""
+        """Finish a database read and cache its runs, unless changes made since `begin` were dropped."""
         self._readings -= 1
         if found and reading >= self._latest_begin:
             self._catch_up()
@@ -167,7 +167,7 @@ class RangeCache:
         self._change(changes)
 
     def _change(self, parts: list[bytes]) -> None:
-        """Make changes in their order, in the runs that have their keys. Then evict runs beyond the limits."""
+        """Apply changes in order to the runs that cover their keys. Then evict runs that exceed the limits."""
         for part in range(0, len(parts), 3):
             key, new = LATEST + parts[part], parts[part + 1]
             position = bisect_right(self._lowers, key) - 1
@@ -198,7 +198,7 @@ class RangeCache:
             self._evict()
 
     def _split(self, at: bytes) -> None:
-        """Split the run that has a record key, so that a run begins there."""
+        """Split the run that covers the record key `at`, so that a run starts there."""
         position = bisect_right(self._lowers, at) - 1
         if position < 0:
             return
@@ -230,7 +230,7 @@ class RangeCache:
         self._join(position - 1)
 
     def _join(self, position: int) -> None:
-        """Make one run of two short ones without a gap between them."""
+        """Join the run at `position` with the next one if they are adjacent and small enough."""
         if not 0 <= position < len(self._runs) - 1:
             return
         run, following = self._runs[position], self._runs[position + 1]
@@ -242,7 +242,7 @@ class RangeCache:
             del self._lowers[position + 1], self._runs[position + 1]
 
     def _evict(self) -> None:
-        """Remove one run: their turns come in the order of the keys, round and round."""
+        """Evict one run, round-robin in key order."""
         position = self._next_evicted % len(self._runs)
         self._remove(position, position + 1)
         self._next_evicted = position

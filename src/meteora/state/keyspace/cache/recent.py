@@ -1,8 +1,9 @@
-"""The latest changes of keys, for watches and reads that begin a few revisions ago. They would need a thread otherwise.
+"""A cache of recent changes, so that watches and reads that start a few revisions back need no thread.
 
-A lock's waiter watches from the revision that it has just read. A transaction's read may come before its own writes.
+For example, a lock waiter watches from the revision that it just read, and a read in a transaction may precede the
+transaction's own writes.
 
-Invariant: no change is missing between the oldest kept one and the state.
+Invariant: there is no gap between the oldest cached change and the current state.
 """
 
 from collections import deque
@@ -12,29 +13,29 @@ from typing import Final
 from meteora.state.keyspace.records import Change, revision_of
 
 RECENT_CHANGES: Final = 64
-"""Changes that a reader gets at most, and records of changes that are kept: some 2 MiB at most."""
+"""Maximum changes returned to a reader, and maximum change records cached (up to about 2 MiB)."""
 
-# As in `meteora.state.command`: half the time of a class's own constructor.
+# Twice as fast as the class constructor (see `meteora.state.command`).
 _new = tuple.__new__
 
 
 class RecentChanges:
-    """The last records of changes of one keyspace."""
+    """The most recent change records of one keyspace."""
 
     def __init__(self) -> None:
         self._records: deque[Sequence[bytes]] = deque(maxlen=RECENT_CHANGES)
-        """Each as its parts: key, new version, old version, and so on."""
+        """The records, each a flat list of (key, new version, old version) triples."""
 
     def note(self, changes: Sequence[Sequence[bytes]]) -> None:
-        """Take the changes of a write, as lists of their parts."""
+        """Add the changes of a write, given as flat lists of parts."""
         self._records.extend(changes)
 
     def forget(self) -> None:
-        """Forget everything, because the changes of a write are not known one by one."""
+        """Clear the cache after a write whose individual changes are unavailable."""
         self._records.clear()
 
     def since(self, revision: int) -> list[Change] | None:
-        """Return the changes from a revision on, in their order; None if they are too many, or not all kept."""
+        """Return the changes from `revision` on, in order, or None if there are too many or some are not cached."""
         if self._records and (oldest := self._records[0]) and revision_of(oldest[1]) >= revision:
             return None
         found: list[Change] = []

@@ -1,12 +1,12 @@
-"""The latest versions of keys, as the next command finds them.
+"""The latest versions of keys, as seen by the next command.
 
-A batch that is being made is not in the database yet, so `LatestVersions` has what it writes. It also caches
-versions of earlier batches, because each put needs the one that it replaces. There are two generations of them. The
-younger one has all keys that the current batch names. Once it is full, it replaces the older one.
+The current batch is not in the database yet, so `LatestVersions` holds its writes. It also caches versions from earlier
+batches, because each put needs the version that it replaces. The cache has two generations. The younger one holds all
+keys that the current batch names, and replaces the older one when it is full.
 
-Scans see the database only. So a command that scans has a batch of its own.
+Scans see only the database, so a command that scans needs its own batch.
 
-The reader answers gets from these versions. Without that, a get takes 1.4 times the CPU.
+The reader also serves gets from this cache. Without it, a get takes 1.4 times the CPU.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -17,36 +17,36 @@ from meteora.state.keyspace.database import Records
 from meteora.state.keyspace.records import LATEST, inline_value, is_inline, revision_of, value_key
 
 CACHED_KEYS: Final = 16_384
-"""Keys of one generation."""
+"""Number of keys at which a generation is full."""
 
 CACHED_BYTES: Final = 8 << 20
-"""Bytes of keys and versions of one generation."""
+"""Bytes of keys and versions at which a generation is full."""
 
 KEYS_IN_STEP: Final = 16
-"""Keys that a scan passes between two steps."""
+"""Keys scanned between two calls to `step`."""
 
 
 class LatestVersions:
-    """The latest versions of keys, without long values."""
+    """The latest versions of keys, excluding large values."""
 
     def __init__(self, records: Records) -> None:
         self.records = records
-        """Where the versions are that are not cached. It can be replaced by others that hold the same."""
+        """The source for cache misses. It may be replaced by another source with the same content."""
         self.recent: dict[bytes, bytes | None] = {}
         """The younger generation: versions by key, None for a key that does not exist."""
         self.recent_bytes = 0
         """Bytes of `recent`. Code that replaces a version there adds the difference."""
         self._older: dict[bytes, bytes | None] = {}
         self.unwritten_values: dict[bytes, bytes] = {}
-        """Long values of this batch, by the keys of their records."""
+        """Large values written by this batch, by record key."""
         self.scanned: dict[tuple[bytes, bytes], list[tuple[bytes, bytes]]] = {}
-        """Records that were read for this batch, by the bounds of their ranges."""
+        """Records prefetched for this batch, by range bounds."""
         self.step: Callable[[], None] = go_on
-        """Called now and then during a scan."""
+        """Callback that scans invoke periodically."""
         self._is_long = False
 
     def begin(self, keys: Iterable[bytes], step: Callable[[], None] | None) -> None:
-        """Begin a batch, with the versions of all these keys in `recent`. For `step` see `Keyspace.begin`."""
+        """Start a batch and load the versions of `keys` into `recent`. For `step`, see `Keyspace.begin`."""
         self._is_long = step is not None
         self.step = step or go_on
         recent, older = self.recent, self._older
@@ -69,11 +69,11 @@ class LatestVersions:
         self.recent_bytes += len(key) + len(record or b"")
 
     def cached(self, key: bytes) -> bytes | None:
-        """Return the version of a key; None if the key does not exist. Raises `KeyError` if that is not in memory."""
+        """Return a key's version, or None if the key does not exist. Raises `KeyError` on a cache miss."""
         return self.recent[key] if key in self.recent else self._older[key]
 
     def replace(self, key: bytes, record: bytes | None) -> None:
-        """Note the new version of a key. A long command changes too many: `forget` comes at its end."""
+        """Cache a key's new version. A long command only updates `recent` keys, and must end with `forget`."""
         if key in self.recent:
             self.recent_bytes += len(record or b"") - len(self.recent[key] or b"")
             self.recent[key] = record
@@ -81,9 +81,9 @@ class LatestVersions:
             self._remember(key, record)
 
     def scan(self, lower: bytes, upper: bytes) -> Iterator[tuple[bytes, bytes]]:
-        """The keys between two record keys with their versions, as of the last write."""
+        """Yield the keys between two record keys with their versions, as of the last write."""
         step = self.step
-        # A scan that finds no key may still pass many deleted ones.
+        # A scan that finds no key may still skip many tombstones.
         step()
         known = self.scanned.get((lower, upper))
         for count, (record_key, record) in enumerate(self.records.scan(lower, upper) if known is None else known, 1):
@@ -92,7 +92,7 @@ class LatestVersions:
                 step()
 
     def value(self, key: bytes, record: bytes) -> bytes:
-        """The value of a version. Raises `Corruption` if it is not there."""
+        """Return the value of a version. Raises `Corruption` if it is missing."""
         if is_inline(record):
             return inline_value(record)
         record_key = value_key(key, record)
@@ -104,7 +104,7 @@ class LatestVersions:
         return value
 
     def end_batch(self) -> None:
-        """Begin another generation if this one is full: the batch is complete."""
+        """Finish the batch, and start a new generation if the current one is full."""
         self.unwritten_values.clear()
         self.scanned.clear()
         if len(self.recent) >= CACHED_KEYS or self.recent_bytes >= CACHED_BYTES:
@@ -116,4 +116,4 @@ class LatestVersions:
 
 
 def go_on() -> None:
-    """Take no pause."""
+    """Do nothing. This is the default `step` callback."""
