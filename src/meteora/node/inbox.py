@@ -80,10 +80,10 @@ class PeerInbox:
         if self.is_lone_founder and (receiver in self._membership.members.by_id or not self._is_id_given):
             self._lifecycle.fail(
                 ClaimedByOtherCluster(
-                    f"node {receiver} founded a cluster from an empty directory, but cluster {cluster_id:016x} calls "
-                    f"it as its member. If that member has lost its data, run 'meteora leave -i {receiver}' at another "
-                    "one, then start this node with -p and an empty directory. This directory is kept: to use it as a "
-                    "separate cluster, run 'meteora recover --force-new-cluster' on it"
+                    f"node {receiver} bootstrapped a cluster from an empty directory, but cluster {cluster_id:016x} "
+                    f"claims it as a member. If that member has lost its data, run 'meteora leave -i {receiver}' on "
+                    "another member, then start this node with -p and an empty directory. This directory is kept: to "
+                    "use it as a separate cluster, run 'meteora recover --force-new-cluster' on it"
                 )
             )
 

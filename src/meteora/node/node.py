@@ -335,8 +335,8 @@ class Node:
         encoded = change.encode()
         if len(encoded) > MAX_USERS_CHANGE_BYTES:
             raise ChangeRefused(
-                f"this changes {len(encoded)} bytes of users and roles at once, and {MAX_USERS_CHANGE_BYTES} is as much"
-                " as can be: have more roles with less in each, or fewer users with one role"
+                f"this changes {len(encoded)} bytes of users and roles at once, and the limit is "
+                f"{MAX_USERS_CHANGE_BYTES}: split large roles, or grant each role to fewer users"
             )
         return self._write_own(CommandKind.CHANGE_USERS, b"", encoded, deadline)
 

@@ -174,7 +174,7 @@ class Upkeep:
             successor = self.leadership.best_successor(self.space.has_disk_space)
             if successor:
                 self._transfer_at = now + TRANSFER_PAUSE_SECONDS
-                _log.info("handing over to a node that has room on its disk", successor=successor)
+                _log.info("transferring leadership: low disk space", successor=successor)
                 self.raw.transfer_leader(successor)
 
     def _replicated_index(self) -> int:
@@ -210,11 +210,9 @@ class Upkeep:
         is_cut = self.raw.leads and self.history.is_cut
         if is_cut and not self._is_history_cut:
             seconds = round(self.history.kept_seconds)
-            _log.warning(
-                "the leader shortens the history to save space", kept_seconds=seconds, history_bytes=size.kept_bytes
-            )
+            _log.warning("shortening the history to save space", kept_seconds=seconds, history_bytes=size.kept_bytes)
         elif self._is_history_cut and not is_cut and self.raw.leads:
-            _log.info("the history has its full length again")
+            _log.info("full history retention restored")
         self._is_history_cut = is_cut
 
     def _compare_states(self, now: float) -> None:

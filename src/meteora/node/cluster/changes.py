@@ -40,7 +40,7 @@ class PendingChanges:
         """
         displaced = self._pending.pop(index, None)
         if displaced is not None:
-            _fail_as_unknown(displaced[2], "this node lost the lead meanwhile")
+            _fail_as_unknown(displaced[2], "this node lost leadership")
         result: asyncio.Future[None] = self._loop.create_future()
         self._pending[index] = (term, deadline, result)
         return result
@@ -55,7 +55,7 @@ class PendingChanges:
         if proposed_term == term:
             result.set_result(None)
         else:
-            result.set_exception(NotApplied("another leader's entry took the change's place: try again"))
+            result.set_exception(NotApplied("another leader's entry overwrote the change: try again"))
 
     def skipped(self, index: int) -> None:
         """Answer the callers that wait for entries up to `index`: a snapshot replaced them, so their terms are lost."""
@@ -63,7 +63,7 @@ class PendingChanges:
             if each <= index:
                 del self._pending[each]
                 if not result.done():
-                    result.set_exception(OutcomeUnknown("the change may be applied: look at the status"))
+                    result.set_exception(OutcomeUnknown("the change may have been applied: check the cluster status"))
 
     def expire(self, now: float, why: str) -> None:
         """Answer the callers whose deadline is over."""
@@ -79,7 +79,7 @@ class PendingChanges:
 
 def _fail_as_unknown(result: asyncio.Future[None], why: str) -> None:
     if not result.done():
-        result.set_exception(OutcomeUnknown(f"{why}: the change may yet be applied, look at the status"))
+        result.set_exception(OutcomeUnknown(f"{why}: the change may still be applied, check the cluster status"))
 
 
 class MembershipChanges:
@@ -120,7 +120,7 @@ class MembershipChanges:
         self._lifecycle.ensure_running()
         while self._raw.has_pending_change:
             if self._loop.time() >= deadline:
-                raise NotApplied("another membership change is still under way: try again later")
+                raise NotApplied("another membership change is still in progress: try again later")
             await self._lifecycle.next_tick()
             self._lifecycle.ensure_running()
         if not self._raw.leads:
@@ -197,7 +197,7 @@ class MembershipChanges:
         for each in sorted(voters):
             if not self._knows_itself_in(each):
                 raise ChangeRefused(
-                    f"node {each} has yet to learn that it was let in: as a learner it catches up first"
+                    f"node {each} has not received the entry that admitted it: let it catch up as a learner first"
                 )
 
     def _knows_itself_in(self, peer: int) -> bool:
@@ -240,7 +240,7 @@ class MembershipChanges:
             has_lost_lead = not self._raw.leads and not self._removal.is_applied
             if self._lifecycle.is_over or has_lost_lead or self._loop.time() >= deadline:
                 me = self._raw.status().node_id
-                raise OutcomeUnknown(f"node {me} can't tell whether the change will last: look at the status")
+                raise OutcomeUnknown(f"node {me} can't confirm that the change is durable: check the cluster status")
         if self._removal.is_applied:
             return
         try:

@@ -74,7 +74,7 @@ class DivergenceAlarm:
             if other != checksum and member not in self._differing:
                 self._differing.add(member)
                 _log.error(
-                    "another member's state differs from that of this node: one of them has not done what the log says",
+                    "state checksum differs from another member's",
                     member=member,
                     index=index,
                     checksum=f"{checksum:08x}",
@@ -85,10 +85,10 @@ class DivergenceAlarm:
         right = _right_checksum(checksums, configuration, leader_id)
         if right is not None and right != checksums[self._node_id]:
             raise StateDiverged(
-                f"the state of this node differs from that of the others at index {index}: its checksum is "
-                f"{checksums[self._node_id]:08x}, theirs is {right:08x}. It must not serve any more. Keep a copy of "
-                f"its data directory, to find out why; remove node {self._node_id} from the cluster, and let it join "
-                "again with an empty data directory. Never make a new cluster of this state"
+                f"this node's state has diverged from the cluster at index {index}: its checksum is "
+                f"{checksums[self._node_id]:08x}, the cluster's is {right:08x}. It must not serve clients again. Keep "
+                f"a copy of its data directory for diagnosis, remove node {self._node_id} from the cluster, and let "
+                "it join again with an empty data directory. Never create a new cluster from this state"
             )
 
 

@@ -49,7 +49,7 @@ class LeadershipLog:
             self._events.note(f"this node became leader in term {term}")
         elif leader_id:
             _log.info("following a leader", leader=leader_id, term=term)
-            self._events.note(f"node {leader_id} leads in term {term}")
+            self._events.note(f"node {leader_id} became leader in term {term}")
         elif not self._is_search_logged:
             why = _why_no_leader(before, now)
             _log.info(why, role=role.value, term=term)
@@ -61,13 +61,13 @@ class LeadershipLog:
 def _why_no_leader(before: View, now: View) -> str:
     (old_term, old_leader_id, old_role), (term, _, role) = before, now
     if role is RoleName.CANDIDATE and old_role is RoleName.FOLLOWER and old_leader_id:
-        return "asking for votes: the leader hands over"
+        return "requesting votes: leadership transfer"
     if role is not RoleName.FOLLOWER:
-        return "asking for votes: no leader was heard"
+        return "requesting votes: no contact with a leader"
     if term > old_term:
         return "no leader is known: an election has begun"
     if old_role is RoleName.LEADER:
-        return "no longer leading: no majority of the voters was heard, or this node is none of them any more"
+        return "no longer leading: lost contact with a quorum, or no longer a voter"
     return "no leader is known"
 
 
@@ -172,9 +172,9 @@ class Leadership:
         """Raise as `hand_over_to` does, unless `successor` may be about to lead."""
         leader_id = self._raw.leader_id
         if self._lifecycle.is_over:
-            raise OutcomeUnknown(f"node {self._node_id} is stopping: node {successor} may yet lead")
+            raise OutcomeUnknown(f"node {self._node_id} is stopping: node {successor} may still become leader")
         if leader_id not in (0, self._node_id):
-            raise NotApplied(f"node {leader_id} was elected meanwhile, and not node {successor}")
+            raise NotApplied(f"node {leader_id} was elected instead of node {successor}")
         has_given_up = self._raw.leads and self._raw.transferee != successor
         if has_given_up or self._loop.time() >= deadline:
             raise OutcomeUnknown(f"node {successor} did not take over in time: it may be far behind, or just stopped")

@@ -33,7 +33,7 @@ def end_of(log: RaftLog) -> str:
 def report_broken_rule(log: RaftLog, failed: "asyncio.Future[None]") -> None:
     """Log the position of a node that has found a rule of Raft broken. Old copies of a majority can cause that."""
     if not failed.cancelled() and isinstance(failed.exception(), InvariantViolation):
-        _log.error("a rule of Raft is broken", position=end_of(log))
+        _log.error("Raft invariant violated", position=end_of(log))
 
 
 class LostMajority:
@@ -59,11 +59,11 @@ class LostMajority:
         if missing and not configuration.has_majority(configuration.all_voters - missing):
             self._warn_at = now + REPEAT_SECONDS
             _log.warning(
-                "this node reaches no majority",
+                "this node can't reach a quorum",
                 voters=_listed(configuration.all_voters),
                 unreachable=_listed(missing),
                 position=end_of(self._log),
-                remedy=f"Start the unreachable voters, or read in their logs why they stop. {MAJORITY_ADVICE}",
+                remedy=f"Start the unreachable voters, or check their logs to see why they stopped. {MAJORITY_ADVICE}",
             )
 
 

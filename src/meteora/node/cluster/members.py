@@ -19,7 +19,7 @@ from meteora.state.json_records import flag, number, parsed, text
 
 MEMBERS_VERSION = 1
 
-_LATER = "; if a later release wrote it, start this node with that one"
+_LATER = "; if a later release wrote it, start this node with that release"
 
 _OPTIONAL = frozenset({"name", "client_urls", "moved_from"})
 """Fields of a member that are left out if they are empty: earlier releases stop at them."""
@@ -177,7 +177,7 @@ class Members(NamedTuple):
         try:
             fields = parsed(record)
             if fields["version"] != MEMBERS_VERSION:
-                raise Corruption(f"a membership record of version {fields['version']}: written by another release")
+                raise Corruption(f"the membership record has version {fields['version']}: written by another release")
             configuration = Configuration(
                 _ids(fields["voters"]),
                 _ids(fields["outgoing"]),

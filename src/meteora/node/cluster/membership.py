@@ -72,7 +72,7 @@ class Membership:
             after = self.members.after(change, self._raw.apply_conf_change(change))
         except InvalidConfChange as error:
             # The same on every replica: the entry counts as applied, and changes nothing.
-            _log.warning("a membership change makes no sense and is ignored", index=entry.index, cause=str(error))
+            _log.warning("ignoring an invalid membership change", index=entry.index, cause=str(error))
             return self.members
         if self.members.lacks_admission(self._node_id, self._instance_id, after):
             raise Corruption(f"node {self._node_id}: {FOREIGN}. {CORRUPTION_ADVICE}")
@@ -95,7 +95,7 @@ class Membership:
         self._connect()
         # A newcomer that catches up may pass the removal of an earlier node with its id, or of an announcement.
         if was_admitted and self._node_id not in members.by_id:
-            _log.info("this node was removed from the cluster: staying until a majority of the others know it, too")
+            _log.info("this node was removed from the cluster: waiting for a quorum to apply the removal")
             self._removal.apply()
 
     @property

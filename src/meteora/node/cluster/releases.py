@@ -63,7 +63,7 @@ class Releases:
         for node_id, member in sorted(members.by_id.items()):
             release = self._of(node_id, member.instance_id)
             if release is None:
-                older.append(f"node {node_id} has not said what it runs")
+                older.append(f"node {node_id} has not reported its release")
             elif release.level < level:
                 older.append(f"node {node_id} runs {release}")
         return ", ".join(older)
@@ -115,7 +115,7 @@ class FeatureLevel:
         if self.current < level:
             older = self._releases.older_than(level, self._membership.members)
             raise ChangeRefused(
-                f"all members must run {since(level)}: {older or 'the leader is about to take note of that'}"
+                f"all members must run {since(level)}: {older or 'the leader is about to raise the feature level'}"
             )
 
     def note_applied(self) -> None:

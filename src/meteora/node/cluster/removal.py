@@ -68,7 +68,7 @@ class OwnRemoval:
         if refusal not in REMOVALS or self.over.done():
             return
         if not self.is_applied:
-            _log.info("a member says that this node was removed from the cluster", member=peer, detail=detail)
+            _log.info("a member reports that this node was removed from the cluster", member=peer, detail=detail)
             self.note()
             return
         self._refused_by.add(peer)

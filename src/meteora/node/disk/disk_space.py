@@ -51,7 +51,7 @@ RESERVE_BYTES: Final = 256 << 20
 """Bytes beyond the quota for writes that serve to free space, such as the claim of a job. It exceeds a second's writes,
 by which a store can pass its quota. On a disk, such writes get half of the space that has to stay free."""
 
-_RAISED: Final = "a program has raised an alarm by etcd's API: end it with etcdctl alarm disarm"
+_RAISED: Final = "a client has raised an alarm through etcd's API: clear it with etcdctl alarm disarm"
 
 _log = get_logger("node")
 
@@ -119,12 +119,12 @@ class SpaceMonitor:
         """Log that the disk does not report its free space, once until it does again."""
         if not self._is_disk_silent:
             self._is_disk_silent = True
-            _log.warning("the disk does not say how much is free: --min-free-bytes guards nothing", cause=cause)
+            _log.warning("can't measure free disk space: --min-free-bytes is not enforced", cause=cause)
 
     def _note_report(self) -> None:
         if self._is_disk_silent:
             self._is_disk_silent = False
-            _log.info("the disk says again how much is free")
+            _log.info("free disk space can be measured again")
 
     @property
     def is_short(self) -> bool:
@@ -183,9 +183,9 @@ class SpaceMonitor:
             if alarm[:2] not in old:
                 _log.warning("puts are refused", member=alarm.node_id, reason=alarm.message)
         for node_id, shortage in sorted(old - new):
-            _log.info("a member has room again", member=node_id, alarm=shortage.value)
+            _log.info("space alarm cleared", member=node_id, alarm=shortage.value)
         if old and not new:
-            _log.info("puts are taken again")
+            _log.info("puts are accepted again")
 
     @property
     def refusal(self) -> str:
@@ -275,13 +275,14 @@ def _alarms(node_id: int, usage: DiskUsage) -> list[Alarm]:
     if usage.is_over_quota:
         message = (
             f"node {node_id} stores {size_text(usage.stored_bytes)}, and its quota is {size_text(usage.quota_bytes)}: "
-            "see what fills it by 'meteora du' and delete keys, or restart the nodes with a higher --quota-bytes"
+            "check the usage with 'meteora du' and delete keys, or restart the nodes with a higher --quota-bytes"
         )
         alarms.append(Alarm(node_id, Shortage.QUOTA, message))
     if usage.is_disk_low:
         message = (
-            f"the disk of node {node_id} has {size_text(usage.free_bytes)} free, and {size_text(usage.min_free_bytes)} "
-            "have to stay free (--min-free-bytes): make room there, or delete keys that are not needed"
+            f"the disk of node {node_id} has {size_text(usage.free_bytes)} free, and "
+            f"{size_text(usage.min_free_bytes)} have to stay free (--min-free-bytes): free up disk space, or delete "
+            "keys that are not needed"
         )
         alarms.append(Alarm(node_id, Shortage.DISK_SPACE, message))
     return alarms

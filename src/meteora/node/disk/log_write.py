@@ -45,7 +45,7 @@ class LogWrite:
         took_seconds = self._clock() - self._began_at
         if took_seconds > SLOW_DISK_SECONDS and took_seconds > SLOW_DISK_SECONDS + self._patience_seconds():
             log = _log.info if self._is_slowness_logged else _log.warning
-            log("slow disk: writing the log took long", seconds=round(took_seconds, 3))
+            log("slow disk: log write took too long", seconds=round(took_seconds, 3))
 
     @property
     def seconds(self) -> float:
@@ -61,7 +61,7 @@ class LogWrite:
             return 0.0
         if not self._is_slowness_logged:
             self._is_slowness_logged = True
-            _log.warning("slow disk: a write to the log does not end", seconds=round(took_seconds, 3))
+            _log.warning("slow disk: log write has not finished", seconds=round(took_seconds, 3))
         return took_seconds
 
     def _patience_seconds(self) -> float:

@@ -139,7 +139,7 @@ class Reclaiming:
         if not needed_bytes:
             self._merged_bytes, self._merged_deletions = history.removed_bytes, deletions
         elif not self._is_blocked:
-            _log.warning("merging tables needs more free disk space", needed=size_text(needed_bytes))
+            _log.warning("RocksDB compaction needs more free disk space", needed=size_text(needed_bytes))
         self._is_blocked = bool(needed_bytes)
         now = asyncio.get_running_loop().time()
         self._urgent_at = now + CHECK_SECONDS

@@ -77,7 +77,7 @@ class SnapshotSending:
                 return source is not None and await self._sent_to(peer, source, transport)
         except (SnapshotNotSent, DiskFull) as error:
             self._counts.snapshots_not_sent += 1
-            _log.warning("a snapshot was not sent, it will be tried again", peer=peer, cause=str(error))
+            _log.warning("failed to send a snapshot, will retry", peer=peer, cause=str(error))
             if isinstance(error, SnapshotUnusable):
                 self._outgoing.doubt()
             await asyncio.sleep(PAUSE_SECONDS)
@@ -123,7 +123,7 @@ class SnapshotTaking:
     def offered(self, sender: int, term: int, manifest: bytes) -> IncomingSnapshot:
         """Receive a snapshot that a leader offers. Raises `SnapshotUnwanted` or `SnapshotDamaged`."""
         if self._lifecycle.is_over or term < self._raw.term:
-            raise SnapshotUnwanted("the node is stopping" if self._lifecycle.is_over else f"term {term} is over")
+            raise SnapshotUnwanted("the node is stopping" if self._lifecycle.is_over else f"term {term} is stale")
         commit_index = self._raw.status().commit_index
 
         async def take(manifest: Manifest) -> None:
@@ -178,7 +178,7 @@ class SnapshotTaking:
         await self._snapshots.install(state, hard_state)
         self._counts.snapshots_installed += 1
         _log.info("installed a snapshot", index=state.index, term=state.term)
-        self._events.note("this node was far behind and took over a snapshot")
+        self._events.note("this node was far behind and installed a snapshot")
         return state
 
 

@@ -46,7 +46,7 @@ class SnapshotOvertaken(SnapshotUnwanted):
     """A snapshot that was offered holds nothing that is not here."""
 
     def __init__(self, manifest: Manifest, commit_index: int) -> None:
-        super().__init__(f"the log is committed up to {commit_index} here, beyond {manifest.index}")
+        super().__init__(f"the receiver's commit index {commit_index} already covers snapshot index {manifest.index}")
         self.manifest = manifest
 
 
@@ -65,7 +65,7 @@ class Outgoing:
         """
         wanted = Position(*position)
         if not self._source.has(wanted):
-            raise SnapshotNotSent(f"{wanted} was asked for, which the snapshot does not have")
+            raise SnapshotNotSent(f"the peer requested {wanted}, which the snapshot does not have")
         try:
             chunk = await self._source.read(wanted)
         except (SnapshotDamaged, DiskFailure) as error:
@@ -130,7 +130,7 @@ class OutgoingSnapshots:
                 if self._manifest is None:
                     return None
                 self.created += 1
-                _log.info("made a snapshot", index=self._manifest.index, mebibytes=_mebibytes(self._manifest))
+                _log.info("created a snapshot", index=self._manifest.index, mebibytes=_mebibytes(self._manifest))
             self._users += 1
             return self._manifest
 
@@ -189,7 +189,7 @@ class Incoming:
         """With the receiver for itself: what another one has begun there comes to its end before."""
         async with self._snapshots.turn:
             if not self._has_its_place:
-                raise SnapshotUnwanted("another one has come in its place")
+                raise SnapshotUnwanted("another snapshot has superseded this one")
             yield
 
     async def finish(self) -> None:

@@ -287,7 +287,7 @@ class Leases:
             unsettled.clear()
         self._ensure_leads()
         if self._term != term:
-            raise NotApplied("another node has led meanwhile: ask again")
+            raise NotApplied("leadership changed during the request: try again")
         now = self._now()
         ttls = [UNDECIDED if lease in unsettled else self._renew(lease, now) for lease in renewed]
         return ttls, [UNDECIDED if lease in unsettled else self._remaining(lease, now) for lease in asked]
@@ -301,7 +301,7 @@ class Leases:
 
     def _ensure_leads(self) -> None:
         if not self._leads():
-            raise NotApplied("this node does not lead, or has just begun to: ask again")
+            raise NotApplied("this node is not the leader, or was only just elected: try again")
 
     def _find(self, lease: int) -> Lease | None:
         """Return a lease. Its time runs from then on when this node took over."""

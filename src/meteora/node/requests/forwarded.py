@@ -46,5 +46,5 @@ class ForwardedProposals:
         is_command = entry.kind is EntryKind.COMMAND
         refusal = refusal_of(entry.data, level) if is_command else f"only a leader proposes a {entry.kind.name}"
         if refusal:
-            self._refusals.warning("a proposal is refused that can't be applied", sender, member=sender, reason=refusal)
+            self._refusals.warning("rejected a proposal that can't be applied", sender, member=sender, reason=refusal)
         return not refusal

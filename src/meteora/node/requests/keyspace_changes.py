@@ -233,5 +233,7 @@ async def before_retry(read: Callable[[], Awaitable[_T]]) -> _T:
 def seen(result: WriteResult | None) -> WriteResult:
     """Return the result of a write. Raises `OutcomeUnknown` if this node has not seen it applied."""
     if result is None:
-        raise OutcomeUnknown("the write was applied, but this node has its effect only as a part of a snapshot")
+        raise OutcomeUnknown(
+            "the write was applied, but its result is unavailable: this node received it in a snapshot"
+        )
     return result

@@ -208,7 +208,7 @@ class ReadRounds:
 
     def expire(self, now: float, why: str) -> None:
         """Answer the reads that are past their deadline, and drop those whose caller has gone."""
-        _alive(self._running, now, "the disk has not answered in time", NotRead)
+        _alive(self._running, now, "the disk did not respond in time", NotRead)
         self._expire_queued(now, why)
 
     def _expire_queued(self, now: float, why: str) -> None:

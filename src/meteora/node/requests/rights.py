@@ -28,7 +28,7 @@ from meteora.state.users import Change
 RECHECK_SECONDS: Final = 0.25
 """Seconds between two searches of the entries that a renewal waits for."""
 
-_OUTDATED: Final = "this node has ceased to lead, and users or roles have changed since"
+_OUTDATED: Final = "this node lost leadership, and users or roles have changed since"
 
 
 class Rights:

@@ -84,13 +84,13 @@ class Scans:
         self, begin: Callable[[], Awaitable[StateScan]], deadline: float, *, serializable: bool
     ) -> AsyncIterator[StateScan]:
         if self.is_busy:
-            raise Overloaded("another backup or export is under way at this node: wait for it, or ask another node")
+            raise Overloaded("another backup or export is in progress on this node: wait for it, or use another node")
         self.is_busy = True
         try:
             if not serializable:
                 await self._catch_up(deadline)
             if not self._state_machine.applied_index:
-                raise NotApplied("this node has no state yet: ask another one")
+                raise NotApplied("this node has no state yet: try another node")
             with self._stopping_at_damage():
                 scan = await begin()
                 try:

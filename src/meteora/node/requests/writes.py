@@ -192,7 +192,7 @@ class PendingWrites:
             write = self._others[key] = self._queued(command, deadline, client)
             return write.result
         if command.keeps_result and not _is_same(command, known.command):
-            raise OutcomeUnknown("the request id names another write, too: number each write anew")
+            raise OutcomeUnknown("the request id is already used by another write: give each write a new number")
         known.deadline = max(known.deadline, deadline)
         if command.retry and not known.command.retry:
             known.mark_retried()
@@ -222,9 +222,7 @@ class PendingWrites:
         self.failed += 1
         pending = f"{len(self)} writes of {self._bytes} bytes are pending already"
         if command.retry:
-            return OutcomeUnknown(
-                f"{pending}: it was not tried again, and may have been applied when it was sent before"
-            )
+            return OutcomeUnknown(f"{pending}: the write was not retried, and an earlier attempt may have been applied")
         return Overloaded(f"{pending}: try again later")
 
     def ensure_room(self, *, is_retry: bool) -> None:
@@ -237,7 +235,7 @@ class PendingWrites:
         self.failed += 1
         if is_retry:
             return OutcomeUnknown(
-                f"{NO_ROOM}: {why}; it was not tried again, and may have been applied when it was sent before"
+                f"{NO_ROOM}: {why}; the write was not retried, and an earlier attempt may have been applied"
             )
         return NoRoom(f"{NO_ROOM}: {why}")
 
@@ -306,7 +304,7 @@ class PendingWrites:
                 self.failed += 1
                 write.fail(_expired())
             elif outcome is Outcome.REFUSED:
-                write.fail(NotApplied("what it relies on was changed by others meanwhile: nothing was done, try again"))
+                write.fail(NotApplied("the write conflicts with a concurrent change: nothing was done, try again"))
             elif write.command[_KEEPS_RESULT] and result is not None and result.command_value != write.command[_VALUE]:
                 # Another node got another write under this request id. The caller reads the kept result.
                 write.answer(None)
@@ -417,6 +415,6 @@ def unanswered(why: str, *, may_be_applied: bool) -> RequestError:
 
 def _expired() -> OutcomeUnknown:
     return OutcomeUnknown(
-        "the record of this client's earlier writes is gone, so it can't be told whether this one was applied before: "
-        "read the key to find out"
+        "the record of this client's earlier writes is gone, so it is unknown whether this write was already "
+        "applied: read the key to find out"
     )

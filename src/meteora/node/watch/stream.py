@@ -87,7 +87,7 @@ class Ending(Enum):
 
     STOPPED = "the node is stopping"
     CLOSED = "its reader has gone"
-    NO_LEADER = "there has been no leader for long, and the watcher wants to know that"
+    NO_LEADER = "the stream requires a leader, and there has been none for too long"
 
 
 class WatchStream:
