@@ -1,8 +1,7 @@
-"""A node: joins the core to the disk, the peers and the requests.
+"""The node, which connects the Raft core to the disk, the peers and client requests.
 
-`node` is the door. `loop` is the file to read to trust the system: it has the order of persisting, sending, applying
-and answering. `upkeep` has all that a node checks at each tick. `disk.recovery` makes one state of what a crash left
-on disk.
+`node` is the entry point. `loop` defines the order of persisting, sending, applying and responding, so start a safety
+review there. `upkeep` has the checks that run on every tick. `disk.recovery` rebuilds a consistent state after a crash.
 """
 
 from meteora.node.cluster.members import Member, Members

@@ -1,18 +1,18 @@
-"""Appends that only tell a follower of a commit: held back for a moment, because the next append tells the same.
+"""Coalescing of commit notices: empty appends that only advance a follower's commit index.
 
-When writes come one after another, each by itself, near half of what a leader sends and is sent would be such notices
-and their answers: on the machines that do the work of the next write.
+With sequential writes, notices and their responses would be nearly half of the leader's messages, and would compete
+with the next write. So the leader delays a notice briefly, because the next append carries the same commit index.
 
-Rule: no client waits for a held notice. A peer gets notices at once:
+No client waits for a delayed notice. A peer gets notices immediately:
 
-- until it knows that the writes which it has forwarded are committed;
-- while its acknowledgements say that it has watches. Clients that wait for a lock or an election have watches too.
+- until it knows that its forwarded writes are committed;
+- while its acknowledgements indicate that it has watches. Clients that wait for a lock or an election also use watches.
 
-Other notices wait a moment, or go with the next message. A later notice replaces one that waits. Releases up to 0.4.0
-neither set nor read the mark in an acknowledgement, so notices to them and from them wait.
+Other notices are sent after `HOLD_SECONDS` or with the next message. A newer notice replaces a delayed one. Releases up
+to 0.4.0 neither set nor read the watch flag, so notices to and from them are delayed despite watches.
 
-A follower's answer to a notice mostly repeats the acknowledgement that it has just sent, and is left out then. If that
-one was lost, the leader asks again after each heartbeat.
+A follower's response to a notice usually duplicates its last acknowledgement, and is then suppressed. If that
+acknowledgement was lost, the leader retries after each heartbeat.
 """
 
 import asyncio
@@ -22,11 +22,14 @@ from typing import Final
 from meteora.raft import Message, MessageKind
 
 HOLD_SECONDS: Final = 0.002
-"""Of 1,200 puts that came one after another, by a client on the same machine, six notices in seven were superseded
-within it. A follower's state is older by that, at most, than it would be."""
+"""Maximum seconds to delay a notice, and thus the maximum added staleness of a follower. In 1,200 sequential puts from
+a local client, six of seven notices were superseded within this time.
+"""
 
 REPEAT_SECONDS: Final = 0.01
-"""How long a follower does not repeat an acknowledgement: longer than most commits, shorter than a heartbeat."""
+"""Seconds for which a follower suppresses duplicate acknowledgements: longer than most commits, shorter than a
+heartbeat interval.
+"""
 
 HAS_WATCHES: Final = 1
 """The `hint` in the acknowledgements of a node that has watches."""
@@ -38,20 +41,20 @@ class CommitNotices:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._held: dict[int, Message] = {}
-        """By receiver."""
+        """Delayed notices by receiver."""
         self._proposers: set[int] = set()
         """The peers whose writes are not in the log yet."""
         self._awaited: dict[int, int] = {}
-        """By peer: the index of its last write, until it is told of that commit."""
+        """The index of each peer's last forwarded write, until its commit is sent to that peer."""
         self._watching: set[int] = set()
-        """The peers whose last acknowledgement said that they have watches."""
+        """The peers whose last acknowledgement had the `HAS_WATCHES` flag."""
         self._due: asyncio.TimerHandle | None = None
         self._acknowledgement: Message | None = None
-        """The last one that this node has sent."""
+        """The last acknowledgement that this node sent."""
         self._acknowledged_at = 0.0
 
     def heard(self, message: Message) -> bool:
-        """Note a message of a peer. Return whether a client there waits for a held notice: `send` sends it."""
+        """Track a peer's message. Return whether a delayed notice is now urgent, so that `send` must run."""
         if _is_acknowledgement(message):
             if message.hint == HAS_WATCHES:
                 self._watching.add(message.sender)
@@ -60,7 +63,7 @@ class CommitNotices:
         elif message.kind is MessageKind.PROPOSE:
             self._proposers.add(message.sender)
         elif message.kind is MessageKind.SNAPSHOT:
-            # Its sender appends nothing until it has an answer.
+            # The leader sends no appends until the snapshot is acknowledged, so don't suppress that response.
             self._acknowledgement = None
         return False
 
@@ -70,7 +73,7 @@ class CommitNotices:
             self._awaited[self._proposers.pop()] = last_index
 
     def send(self, messages: Iterable[Message], transmit: Callable[[Sequence[Message]], None]) -> None:
-        """Transmit what need not wait, of these and of what was held back for their receivers; and the rest in time."""
+        """Transmit the messages and any delayed notices that are now due. Delay notices that are not urgent."""
         transmit(self._sifted(messages))
         if not self._held:
             self.drop()
@@ -78,7 +81,7 @@ class CommitNotices:
             self._due = self._loop.call_later(HOLD_SECONDS, self._release, transmit)
 
     def answers(self, messages: Iterable[Message], *, has_watches: bool) -> list[Message]:
-        """Return the messages to send, of those that speak for this node's disk."""
+        """Filter the messages sent after persisting: drop duplicate acknowledgements and set the watch flag."""
         now, to_send = self._loop.time(), []
         for message in messages:
             if not _is_acknowledgement(message):
@@ -91,7 +94,7 @@ class CommitNotices:
         return to_send
 
     def drop(self) -> None:
-        """Forget the notices that wait."""
+        """Discard all delayed notices."""
         self._held.clear()
         if self._due is not None:
             self._due.cancel()

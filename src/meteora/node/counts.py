@@ -16,7 +16,7 @@ class NodeCounts:
 
     leader_changes: int = 0
     applied_writes: int = 0
-    """Applied writes of all nodes' clients."""
+    """Applied writes, whichever node received them."""
     batch_operations: int = 0
     """Operations that clients of this node sent in batches."""
     slow_applies: int = 0
@@ -24,11 +24,11 @@ class NodeCounts:
     snapshots_not_sent: int = 0
     snapshots_installed: int = 0
     backup_sent_at: float = 0.0
-    """Seconds since 1970 at which this node last sent a whole backup; 0 if it has sent none."""
+    """Unix time at which this node last finished sending a backup; 0 if never."""
     apply_seconds: Histogram = field(default_factory=lambda: Histogram(DISK_SECONDS))
     """Seconds to apply each batch of committed entries."""
     log_write_seconds: Histogram = field(default_factory=lambda: Histogram(DISK_SECONDS))
-    """Seconds of each write to the log, fsync included. One write has all entries that waited for it."""
+    """Seconds per log write, including fsync. One write covers a whole batch of entries."""
 
     def note_apply(self, seconds: float, writes: int) -> None:
         """Count a batch that was applied."""
@@ -39,24 +39,24 @@ class NodeCounts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Load:
-    """The numbers of waiting requests, and of kept data, at one moment."""
+    """A point-in-time sample of request counts and data sizes."""
 
     writes_pending: int
     writes_failed: int
-    """Since the node was started."""
+    """Failed writes since startup."""
     reads_pending: int
     read_rounds: int
-    """Since the node was started."""
+    """ReadIndex rounds since startup."""
     snapshots_created: int
-    """Since the node was started."""
+    """Snapshots created since startup."""
     first_index: int
-    """Of the log."""
+    """The first index in the Raft log."""
     unflushed_bytes: int
     commit_seconds: Histogram
-    """Seconds of each write to the state's database."""
+    """Seconds per write to the state database."""
     puts: int
-    """Applied puts, since the node was started or has installed a snapshot."""
+    """Puts applied since startup or the last snapshot installation."""
     revisions: Revisions | None
     history_bytes: int
     history_seconds: float
-    """How far back the history reaches that this node keeps as the leader."""
+    """Seconds of history that this node retains when it is the leader."""

@@ -22,7 +22,7 @@ _VOTES: Final = (MessageKind.PRE_VOTE_RESPONSE, MessageKind.VOTE_RESPONSE)
 
 
 class PeerInbox:
-    """Hands each message to the part that it is for."""
+    """The dispatcher that routes peer messages to the node's components."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class PeerInbox:
         self._space = space
 
     def admits(self, sender: int, instance_id: int, level: int, run_id: int = 0) -> Refusal | None:
-        """Return why a sender's messages are refused: it was removed, runs twice, or is too old. Else None."""
+        """Return the reason to refuse a sender (removed, duplicate process, release too old), or None."""
         # A former member waits for this refusal, and its removal may be why the level was raised.
         removal = self._membership.refusal_of(sender, instance_id)
         if removal is not None:
@@ -68,14 +68,14 @@ class PeerInbox:
 
     @property
     def is_lone_founder(self) -> bool:
-        """Whether this node founded its cluster from an empty directory, and has always been its only member."""
+        """Whether this node bootstrapped from an empty directory and has always been the only member."""
         members = self._membership.members
         return self._is_founder and len(members.by_id) == 1 and not members.removed
 
     def called_by_other_cluster(self, cluster_id: int, receiver: int) -> None:
-        """Stop a founder that has always been alone, if another cluster calls it by an id that it may have had.
+        """Stop a lone bootstrap node if another cluster contacts it under an id that it may have had.
 
-        The node is a member that has lost its data. Clients of that cluster must not find a second history here.
+        Such a node is a member that has lost its data. That cluster's clients must not see a second history here.
         """
         if self.is_lone_founder and (receiver in self._membership.members.by_id or not self._is_id_given):
             self._lifecycle.fail(
@@ -90,30 +90,33 @@ class PeerInbox:
     def introduced(
         self, sender: int, instance_id: int, raft_address: str, release: Release = FIRST_RELEASE
     ) -> Promises:
-        """Note a peer that has opened its stream to this node. Return its promises."""
+        """Register a peer that has opened its stream to this node. Return its recorded promises."""
         self._releases.note(sender, instance_id, release, self._membership.members)
         if raft_address and not self._lifecycle.is_over:
             self._membership.note_address(sender, instance_id, raft_address)
         return self._promises.of(instance_id)
 
     def welcomed(self, peer: int, run_id: int, promises: Promises) -> bool:
-        """Note a peer that has accepted this node's stream. Return False if the node has failed, as by `reminded`."""
+        """Register a peer that accepted this node's stream, and check `promises` against the disk.
+
+        Return False if the node has failed, for example because of that check.
+        """
         self._membership.note_run(peer, run_id)
         self.reminded(peer, promises)
         self._promises.note_welcome()
         return not self._lifecycle.failed.done()
 
     def reminded(self, peer: int, promises: Promises) -> None:
-        """Stop the node if it lacks what a peer knows it to have promised."""
+        """Stop the node if its data is behind the promises that a peer has recorded for it."""
         with self._lifecycle.stops_on_error():
             self._promises.ensure_kept(peer, promises)
 
     def receive(self, sender: int, messages: Sequence[Message], instance_id: int = 0) -> None:
-        """Take in the messages of a peer's core.
+        """Pass a peer's Raft messages to the main loop.
 
-        Another directory with a member's id is that member's successor, and this node is behind. The successor lacks
-        the member's term and vote, so it is no part of this node's majorities. It may be the leader, though.
-        A sender with an absent member's id may be such a successor, too.
+        A different instance with a member's id has replaced that member, and this node is behind. The replacement lacks
+        the member's term and vote, so it must not count toward this node's quorums. It may be the leader, though. A
+        sender with an absent member's id may also be such a replacement.
         """
         known = self._membership.members.by_id.get(sender)
         if instance_id and known is not None and (known.instance_id not in (0, instance_id) or known.is_absent):
@@ -124,17 +127,17 @@ class PeerInbox:
             self._main_loop.receive(messages)
 
     def reported(self, sender: int, report: bytes) -> None:
-        """Take in the checksums of a peer's state."""
+        """Record a peer's state checksums."""
         if sender in self._membership.members.by_id:
             self._divergence.heard(sender, report)
 
     def disk_usage_reported(self, sender: int, usage: DiskUsage) -> None:
-        """Take in the disk space of a peer."""
+        """Record a peer's disk usage."""
         if sender in self._membership.members.by_id:
             self._space.heard(sender, usage, asyncio.get_running_loop().time())
 
     def promises_reported(self, sender: int, instance_id: int, promises: Promises) -> None:
-        """Take in the promises of a peer."""
+        """Record a peer's promises."""
         self._promises.note(sender, instance_id, promises)
 
     def offered(self, sender: int, term: int, manifest: bytes) -> IncomingSnapshot:

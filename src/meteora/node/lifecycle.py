@@ -1,6 +1,6 @@
-"""The lifecycle of a node: its passes, tasks and ticks, and its end.
+"""The lifecycle of a node: main loop passes, tasks, ticks and shutdown.
 
-An error in any of them ends the node (`failed`): it must not go on with a state that it can't trust.
+An error in a pass, task or tick stops the node (`failed`), because its state can no longer be trusted.
 """
 
 import asyncio
@@ -14,24 +14,24 @@ T = TypeVar("T")
 
 
 class Lifecycle:
-    """The lifecycle of one node. All times are the event loop's, in seconds."""
+    """The lifecycle of one node."""
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, *, run_pass: Callable[[], None], give_up: Callable[[str], None]
     ) -> None:
-        """`run_pass` makes one pass of the main loop. `give_up` answers all that waits once the node has failed."""
+        """Set the callbacks that run one main loop pass and that fail all requests after a fatal error."""
         self._loop = loop
         self._run_pass = run_pass
         self._give_up = give_up
         self._is_pass_due = False
         self.is_over = False
-        """Whether the node has stopped or failed: it begins nothing more."""
+        """Whether the node has stopped or failed. If so, it starts no new work."""
         self.failed: asyncio.Future[None] = loop.create_future()
-        """Gets the exception that the node can't go on after."""
+        """The future that receives the node's fatal error."""
         self.tasks: set[asyncio.Task[Any]] = set()
-        """The tasks under way."""
+        """The running tasks."""
         self._tick_waiters: dict[asyncio.Future[None], None] = {}
-        """In the order of their calls, so that a simulation is the same each time."""
+        """The waiters of `next_tick` in call order, which keeps simulations deterministic."""
 
     def ensure_running(self, *, may_be_applied: bool = False) -> None:
         """Raise `NotApplied` if the node has stopped; `OutcomeUnknown` for a write that may have been sent before."""
@@ -39,13 +39,13 @@ class Lifecycle:
             raise (OutcomeUnknown if may_be_applied else NotApplied)("the node is stopping: try another one")
 
     def wake(self) -> None:
-        """Make a pass in the next turn of the event loop. All calls until then share it."""
+        """Schedule a pass for the next event loop iteration. Calls before then are coalesced."""
         if not self._is_pass_due and not self.is_over:
             self._is_pass_due = True
             self._loop.call_soon(self._pass)
 
     def pass_now(self) -> None:
-        """Make a pass at once, unless one comes in the next turn."""
+        """Run a pass immediately, unless one is already scheduled."""
         if not self._is_pass_due:
             self._pass()
 
@@ -59,7 +59,7 @@ class Lifecycle:
             self.fail(error)
 
     def own(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
-        """Run `work` in a task of this node: if the task fails, the node has failed."""
+        """Run `work` in a background task. An error in the task is fatal to the node."""
         task = self._loop.create_task(work)
         self.tasks.add(task)
         task.add_done_callback(self._disown)
@@ -72,15 +72,16 @@ class Lifecycle:
 
     @contextmanager
     def stops_on_error(self) -> Iterator[None]:
-        """Take any error in the body for the failure of the node."""
+        """Treat any error in the body as fatal to the node."""
         try:
             yield
         except BaseException as error:  # noqa: BLE001  the state can't be trusted after any error
             self.fail(error)
 
     def fail(self, error: BaseException) -> None:
-        """End the node: it can't go on after `error`."""
-        # Native code that panics raises no `Exception`, and a future takes nothing else, nor a `StopIteration`.
+        """Stop the node because of a fatal error."""
+        # Wrap errors that are unsafe to set on a future: `StopIteration`, and native panics, which are not an
+        # `Exception`.
         is_odd = isinstance(error, StopIteration)
         cause = error if isinstance(error, Exception) and not is_odd else RuntimeError(repr(error))
         if not self.failed.done():
@@ -88,7 +89,7 @@ class Lifecycle:
         self._give_up(why_failed(cause))
 
     async def next_tick(self) -> None:
-        """Return at the next tick; at once if the node has stopped or failed, because no tick comes."""
+        """Wait for the next tick. Return immediately if the node has stopped or failed."""
         if self.is_over:
             return
         waiter: asyncio.Future[None] = self._loop.create_future()
@@ -99,12 +100,12 @@ class Lifecycle:
             del self._tick_waiters[waiter]
 
     def release_tick_waiters(self) -> None:
-        """Let all calls of `next_tick` return."""
+        """Wake all callers of `next_tick`."""
         for waiter in self._tick_waiters:
             if not waiter.done():
                 waiter.set_result(None)
 
 
 def why_failed(error: Exception) -> str:
-    """Return the cause as the beginning of a sentence."""
+    """Describe a fatal error, as an error message prefix."""
     return f"the node has failed: {str(error).removesuffix('.')}"

@@ -1,23 +1,23 @@
-"""The main loop of a node: the order that its promises rest on.
+"""The main loop of a node. Its order of steps underpins the safety guarantees.
 
 Each pass of `MainLoop.run_pass` does this:
 
-1. **Take in** the messages of the peers. Propose the writes that wait. Ask the leader about the reads that wait.
-2. As long as the core has a `Ready`, take it, and
+1. **Receive** peer messages, propose queued writes, and request a read index for queued reads.
+2. For each `Ready` from the core:
 
-   - **send** its messages: none of them speaks for this disk;
-   - **persist** its entries and hard state by one fsync, beside the event loop. Send the messages that speak for them
-     only after that, and tell the core;
-   - **apply** its committed entries, which are durable here, and answer their writes. An entry that would hold up the
-     loop is applied beside it, and the entries behind it wait.
+   - **send** its messages, none of which depends on this node's disk;
+   - **persist** its entries and hard state with one fsync, off the event loop. Only then send the messages that depend
+     on them, and notify the core;
+   - **apply** its committed entries, which are durable locally, and complete their writes. An entry that would block
+     the event loop is applied in the background, and later entries wait.
 
-3. **Answer** the reads whose index is applied.
+3. **Serve** the reads whose read index is applied.
 
-Requests that come in the same turn of the event loop share one pass, so they travel together. While the log is written,
-new requests wait for the next write. That is the group commit: it has no timers, and a lone write never waits for
-others. A command that needs an entry of its own still shares the write.
+Requests that arrive in the same event loop iteration share one pass. During a log write, new requests wait for the next
+write. This group commit has no timers, so a single write never waits for a batch to fill. A command that needs its own
+entry still shares the log write.
 
-An error in a pass, or on the disk, stops the node: it must not go on with a state that it can't trust.
+An error in a pass or on the disk stops the node, because its state can no longer be trusted.
 """
 
 import asyncio
@@ -61,28 +61,35 @@ from meteora.transport.interface import Transport
 
 MAX_UNAPPLIED_ENTRIES: Final = 1_000
 MAX_UNAPPLIED_BYTES: Final = 64 << 20
-"""Committed entries that may wait while RocksDB holds writes back or a long command is applied, and bytes of them that
-may wait at any time. Beyond, the node takes in no more."""
+"""Limits on committed but unapplied entries, above which the node accepts no new entries. The count limit applies only
+during a RocksDB write stall or a long-running command.
+"""
 
 APPLIED_AT_ONCE_BYTES: Final = 1 << 20
-"""Bytes of entries that one pass applies, and the entry that exceeds them. Many may have waited for a long one."""
+"""Bytes of entries that one pass applies; the last entry may exceed the limit. A backlog can build up behind a slow
+entry.
+"""
 
 MIN_ENTRY_BYTES: Final = 1 << 10
-"""Bytes that a shorter entry counts for in a pass. A pass handles all that it takes, even if its time is over first."""
+"""Minimum bytes charged per entry in a pass. Every selected entry has a cost, even if the pass runs out of time before
+applying it.
+"""
 
 APPLYING_SECONDS = 0.01
-"""Time after which further entries wait for the next pass. A short entry may delete a thousand keys."""
+"""Seconds of applying after which further entries wait for the next pass. Even a small entry may delete a thousand
+keys.
+"""
 
 PROPOSED_AT_ONCE: Final = 32
-"""Entries of this node's writes that share a write to the log. A write that comes next waits for all of them."""
+"""Maximum entries of this node's writes per log write. The next client write has to wait for all of them."""
 
 FEW_ENTRIES: Final = 32
-"""Entries that may wait whatever their size."""
+"""The number of unapplied entries that is allowed regardless of their size."""
 
 
 @dataclass(eq=False, kw_only=True)
 class MainLoop:
-    """Drives the core of one node. `Lifecycle.wake` has a pass made."""
+    """The driver of one node's Raft core. `Lifecycle.wake` schedules a pass."""
 
     settings: NodeSettings
     raw: RawNode
@@ -114,38 +121,40 @@ class MainLoop:
         self._inbox: list[Message] = []
         self._forwarded = ForwardedProposals(self._loop.time)
         self._has_no_append = asyncio.Event()
-        """Set while no write is under way that `RaftLog.begin_append` began."""
+        """Set while no write from `RaftLog.begin_append` is in progress."""
         self._has_no_append.set()
         self._to_apply: deque[Entry] = deque()
         self._to_apply_bytes = 0
         self._proposed_at_once = PROPOSED_AT_ONCE
-        """Falls to the number of entries that a pass had time for, and then grows by one with each quick pass."""
+        """Adaptive limit on entries per proposal. It drops to the number that a pass had time to apply, and grows by
+        one with each fast pass.
+        """
         self._left_to_apply_bytes = 0
         """Bytes of entries that this pass may still apply."""
         self._long_apply: asyncio.Task[None] | None = None
-        """Applies an entry beside the event loop."""
+        """The task that applies a long-running entry in the background."""
         self._is_installing = False
-        """Whether the state may be that of a snapshot, while the members are still the old ones."""
+        """Whether a snapshot is being installed, so the state may be newer than the membership."""
 
     def start(self, transport: Transport) -> None:
-        """Begin, with `transport` as the way to the peers."""
+        """Start the loop, using `transport` to reach the peers."""
         self._transport = transport
         self.lifecycle.wake()
 
     def give_up(self) -> None:
-        """Send and apply nothing more."""
+        """Drop delayed commit notices and abort any long-running command."""
         self._notices.drop()
         self.state_machine.abandon_long()
 
     async def join(self) -> None:
-        """Wait for the write to the log that is under way: its thread can't be stopped."""
+        """Wait for the log write in progress, whose thread can't be interrupted."""
         await self._has_no_append.wait()
 
     def receive(self, messages: Sequence[Message]) -> None:
-        """Take messages for this node's core. Never call it within a pass.
+        """Queue messages for this node's core. Never call this within a pass.
 
-        If requests wait, the pass comes in the next turn, with all that come until then. Else it comes at once: answers
-        need not wait for the turn.
+        If requests are waiting, the pass runs in the next event loop iteration to batch more of them. Otherwise it runs
+        immediately, for lower latency.
         """
         self._inbox += messages
         if self.writes.has_queued or self.reads.has_waiting:
@@ -160,7 +169,7 @@ class MainLoop:
             self.barriers.is_due = True
 
     def run_pass(self) -> None:
-        """Do all that there is to do now."""
+        """Run one pass of the main loop."""
         self._left_to_apply_bytes = APPLIED_AT_ONCE_BYTES
         self._take_in()
         while self.raw.has_ready:
@@ -168,13 +177,13 @@ class MainLoop:
         self._apply()
         self._answer_reads()
         if self.leadership.has_new_leader():
-            # The last leader may have lost its requests. Asking the new one at once saves the wait.
+            # The previous leader may have lost requests. Resend them now instead of waiting for a timeout.
             self.writes.resend(math.inf)
             self.barriers.in_flight.clear()
             self.reads.ask_again(math.inf)
             self.lifecycle.wake()
 
-    # 1. Take in
+    # 1. Receive
 
     def _take_in(self) -> None:
         inbox, self._inbox = self._inbox, []
@@ -200,10 +209,10 @@ class MainLoop:
             self.raw.read_index(self.reads.begin_round(self._loop.time()))
 
     def _make_up_missed_ticks(self) -> None:
-        """Let a leader that stood still notice how old its heartbeats are, before its core answers a read.
+        """Replay the ticks that a paused leader missed, before its core serves a lease read.
 
-        It makes up for half an election timeout at most: the answers that confirm its quorum may be unread in its
-        sockets. A follower makes up for nothing, so its promise to the leader lasts longer.
+        At most half an election timeout is replayed, because the responses that confirm the quorum may still be unread
+        in its sockets. A follower replays no ticks, so it honours the leader's lease for longer.
         """
         if not self.settings.lease_reads:
             return
@@ -214,32 +223,32 @@ class MainLoop:
 
     @property
     def _applies_too_slowly(self) -> bool:
-        """Whether too many committed entries wait. Then the node ignores new ones, as if the network had lost them."""
+        """Whether the apply backlog is too large. If so, the node drops appends and proposes no writes."""
         count = len(self._to_apply)
         if count <= FEW_ENTRIES:
             return False
-        # Without a hold-up they only wait for the next pass.
+        # Unless applying is blocked, the entries only wait for the next pass.
         is_held_up = self._long_apply is not None or self.state_machine.database.is_write_stalled()
         return (is_held_up and count > MAX_UNAPPLIED_ENTRIES) or self._to_apply_bytes > MAX_UNAPPLIED_BYTES
 
     def _propose(self) -> None:
-        """Propose the writes that wait: the leader appends them, a follower forwards them.
+        """Propose the queued writes: a leader appends them, and a follower forwards them.
 
-        Only entries advance the background work of the state. So an idle leader appends empty ones, one at a time.
+        Only entries advance the state machine's background work, so an idle leader appends empty ones, one at a time.
         """
         forwarded = self._forwarded.take() if self._forwarded.waiting else []
-        # Forwarded proposals go one hop: if this node has ceased to lead, their sender sends them again.
+        # Proposals are forwarded only one hop. If this node is no longer the leader, their sender resends them.
         payloads = forwarded if self.raw.leads else []
         if self.barriers.is_due and self._reaches_leader():
             payloads.append(self.state_machine.batches.encode([self.barriers.take(self._loop.time())]))
         if self.writes.has_queued and self.raw.leader_id and not self.raw.transferee and not self.rights.holds_writes:
-            # While applying lags, writes stay in the queue, where clients take turns.
+            # While applying lags, writes stay in the fair queue.
             batches = self.writes.take_batches(self._loop.time(), 1 if self._to_apply else self._proposed_at_once)
             payloads += [self.state_machine.batches.encode(commands) for commands in batches]
         if not payloads and self.state_machine.has_work and self._is_idle_leader():
             payloads = [b""]
         if payloads:
-            # A barrier finds the writes of a dropped proposal, on whichever node they wait.
+            # If the proposal is dropped, the originating node detects that with a barrier.
             with suppress(ProposalDropped):
                 self.raw.propose(payloads)
                 self.leases.note_proposed(payloads)
@@ -266,7 +275,7 @@ class MainLoop:
         for state in ready.read_states:
             self.reads.confirm(state.context, state.index)
             if self.reads.wants_round:
-                # More reads came while the leader was asked for these.
+                # More reads arrived during this ReadIndex round.
                 self.lifecycle.wake()
         for fetch in ready.fetches:
             self.lifecycle.own(self._fetch(fetch))
@@ -310,16 +319,16 @@ class MainLoop:
         self.log_write.end()
         self._persisted(persist)
         if self.writes.has_queued:
-            # The next write has all requests that come in this turn.
+            # Defer the pass, so that the next log write includes all requests from this event loop iteration.
             self.lifecycle.wake()
         else:
             self.lifecycle.pass_now()
 
     def _persisted(self, persist: Persist) -> None:
-        """Send the messages that speak for entries that are durable by now, and tell the core."""
+        """Send the messages that had to wait for this log write, and notify the core."""
         if persist.messages and (messages := self._notices.answers(persist.messages, has_watches=self.watches.has_any)):
             self._transport.send(messages)
-        # The first commit of a term answers the reads that came before it.
+        # The first commit of a term releases the reads that were waiting for it.
         self._make_up_missed_ticks()
         self.raw.persisted(persist)
 
@@ -338,7 +347,7 @@ class MainLoop:
         try:
             entries = await self.log.fetch(fetch.low, fetch.high, fetch.max_bytes)
         except Compacted:
-            entries = []  # The core then wants a snapshot for the follower.
+            entries = []  # The core then requests a snapshot for the follower.
         self.raw.fetched(fetch, entries)
         self.lifecycle.wake()
 
@@ -360,12 +369,12 @@ class MainLoop:
         return entry
 
     def _release(self, last: Entry) -> None:
-        """Let go of the entries up to this one: they are applied."""
+        """Release the applied entries up to `last` from memory, and notify the core."""
         self.log.release(last.index)
         self.raw.applied(last.index)
 
     def _apply_commands(self) -> None:
-        """Apply all commands up to the next membership change, or up to one that takes long, and answer them."""
+        """Apply commands up to the next membership change, long-running command, or limit of this pass."""
         entries: list[Entry] = []
         for entry in self._to_apply:
             if entry.kind is not EntryKind.COMMAND or self._left_to_apply_bytes <= 0:
@@ -402,7 +411,7 @@ class MainLoop:
         results = await self.state_machine.apply_long(entry)
         self._long_apply = None
         if results is not None:
-            # It has not blocked the loop, so its time is none of `apply_seconds`.
+            # The entry did not block the event loop, so it does not count toward `apply_seconds`.
             self.counts.applied_writes += len(results)
             self._applied([entry], results)
             self.lifecycle.wake()
@@ -413,7 +422,7 @@ class MainLoop:
         self.changes.applied(entry.index, entry.term)
         self.membership.switch_to(members, entry.index)
 
-    # 3. Answer reads
+    # 3. Serve reads
 
     def _answer_reads(self) -> None:
         applied_index = 0 if self._is_installing else self.state_machine.applied_index

@@ -1,7 +1,7 @@
-"""The door to a node: start, stop, read, write, status.
+"""The interface of a node: start, stop, read, write and status.
 
-`Node` puts the parts of a node together. For all that is not a read, a write, or the status, callers ask the part
-itself, by the attributes of `Node`. `meteora.node.loop` has the order in which everything happens.
+`Node` wires the components together. For other operations, callers use the components directly through its attributes.
+`meteora.node.loop` defines the order of processing.
 """
 
 import asyncio
@@ -62,20 +62,20 @@ from meteora.transport.interface import Transport
 T = TypeVar("T")
 
 MAX_USERS_CHANGE_BYTES = 16 << 20
-"""Bytes of a change of users: it is one entry, which has to fit one message to a peer."""
+"""Maximum bytes of a change to users and roles. It is one entry, which must fit in one peer message."""
 
 _NO_KEY = b""
-"""Keys have at least one byte."""
+"""A key that never exists, because keys have at least one byte."""
 
 
 class Node:
-    """One member of the cluster. Call everything here on the event loop that it was created on.
+    """One member of the cluster. Use it only on the event loop that it was created on.
 
-    Deadlines are in the event loop's time, in seconds. Requests take turns by their `client`.
+    Deadlines are event loop times in seconds. Requests are queued fairly by `client`.
     """
 
     def __init__(self, settings: NodeSettings, log: RaftLog, state_machine: StateMachine, snapshots: Snapshots) -> None:
-        """`log` and `state_machine` agree: all committed entries are applied (see `meteora.node.disk.recovery`)."""
+        """Build the node. All committed entries must be applied already (see `meteora.node.disk.recovery`)."""
         self.node_id = settings.node_id
         self.settings = settings
         self.users = state_machine.users
@@ -86,14 +86,14 @@ class Node:
         """Counters of the node's work, for metrics."""
         self.events = RecentEvents()
         self.min_lease_seconds = math.ceil(1.5 * settings.election_seconds)
-        """The shortest time of a lease: its owner has to survive an election."""
+        """The minimum lease TTL, long enough to survive an election."""
         self._log = log
         self._state_machine = state_machine
         self._snapshots = snapshots
         self._loop = asyncio.get_running_loop()
         self._lifecycle = Lifecycle(self._loop, run_pass=self._run_pass, give_up=self._give_up)
         self.failed = self._lifecycle.failed
-        """Gets the exception that the node can't go on after."""
+        """The future that receives the node's fatal error."""
         self.failed.add_done_callback(partial(report_broken_rule, log))
         members = Members.decode(state_machine.membership)
         self._raw = _new_core(settings, log, state_machine, members)
@@ -107,7 +107,7 @@ class Node:
         leadership_log = LeadershipLog(self.counts, self.events, raw.term)
         self.removal = OwnRemoval(lambda: leadership_log.has_known_leader)
         self.removed = self.removal.over
-        """Done when the node is no longer a member, and the others can do without it."""
+        """Completes when this node has been removed and the cluster no longer needs it."""
         self._membership = Membership(
             raw,
             members,
@@ -152,9 +152,9 @@ class Node:
             clock=self._loop.time,
             election_seconds=settings.election_seconds,
         )
-        """Answers for the leases of the cluster while this node leads."""
+        """The lease manager, which is active while this node is the leader."""
         self.scans = Scans(self._state_machine, self.catch_up, self.fail)
-        """For backups and exports."""
+        """State scans for backups and exports."""
         self.watches = Watches(
             self._state_machine,
             self._lifecycle,
@@ -261,7 +261,7 @@ class Node:
             is_founder=settings.is_founder,
             is_id_given=settings.is_id_given,
         )
-        """Takes what the peers send."""
+        """The receiver of peer messages."""
 
     # These two bind late, because the main loop is built last.
 
@@ -274,7 +274,7 @@ class Node:
     # Start and stop
 
     def start(self, transport: Transport) -> None:
-        """Begin to take part, with `transport` as the way to the peers. It hands what they send to `inbox`."""
+        """Start participating in the cluster. `transport` must deliver incoming messages to `inbox`."""
         self._membership.start(transport)
         if self.members.configuration.voters == {self.node_id}:
             # No other node could be elected, so there is no reason to wait for a timeout.
@@ -285,7 +285,7 @@ class Node:
         self.opening.start()
 
     async def stop(self) -> None:
-        """Answer all that waits, and leave no task behind. The caller closes the disk and the transport after this."""
+        """Fail all pending requests and wait for all tasks. The caller then closes the disk and the transport."""
         self._give_up("the node is stopping")
         while self._lifecycle.tasks:
             await asyncio.wait(self._lifecycle.tasks)
@@ -294,11 +294,11 @@ class Node:
         self.removed.cancel()
 
     def fail(self, error: Exception) -> None:
-        """End the node: it can't go on after `error`."""
+        """Stop the node because of a fatal error."""
         self._lifecycle.fail(error)
 
     def _give_up(self, why: str) -> None:
-        """Take in nothing more, and answer all that waits."""
+        """Stop accepting work and fail all pending requests."""
         self._lifecycle.is_over = True
         self._upkeep.stop()
         self._main_loop.give_up()
@@ -312,24 +312,24 @@ class Node:
 
     # Writes
 
-    # A caller that awaits a future must keep it in no variable: its error refers to the frame that it is raised in, and
-    # the frame would refer to the future, so that the request would stay in memory until the next garbage collection.
+    # Callers must not keep an awaited future in a variable. Its exception refers to the frame, which would refer back
+    # to the future. That cycle would keep the request in memory until the next garbage collection.
 
     def put(
         self, key: bytes, value: bytes, deadline: float, client: Client = None
     ) -> asyncio.Future[WriteResult | None]:
-        """Set a key, under a request id of this node. Ends and raises as `write`."""
+        """Set a key, with a request id that this node assigns. See `write` for the result and errors."""
         return self._write_own(CommandKind.PUT, key, value, deadline, None, client)
 
     def delete(self, key: bytes, deadline: float, client: Client = None) -> asyncio.Future[WriteResult | None]:
-        """Remove a key, under a request id of this node. Ends and raises as `write`."""
+        """Delete a key, with a request id that this node assigns. See `write` for the result and errors."""
         return self._write_own(CommandKind.DELETE, key, b"", deadline, None, client)
 
     def change_users(self, change: UsersChange, deadline: float) -> asyncio.Future[WriteResult | None]:
         """Change users, roles or tokens.
 
-        Ends and raises as `write`. It also raises `ChangeRefused` if the change is too large, or if some members don't
-        know users yet; and `NotApplied` if another change was faster.
+        See `write` for the result and errors. Also raises `ChangeRefused` if the change is too large or the feature
+        level does not support users, and `NotApplied` if a concurrent change was applied first.
         """
         self.feature_level.ensure(LEVEL_OF_USERS)
         encoded = change.encode()
@@ -340,7 +340,7 @@ class Node:
             )
         return self._write_own(CommandKind.CHANGE_USERS, b"", encoded, deadline)
 
-    def _write_own(  # noqa: PLR0917  a callback, whose type can name no keywords
+    def _write_own(  # noqa: PLR0917  a `Callable` type can't declare keyword arguments
         self,
         kind: CommandKind,
         key: bytes,
@@ -355,11 +355,11 @@ class Node:
         return result
 
     def write(self, command: Command, deadline: float, client: Client = None) -> asyncio.Future[WriteResult | None]:
-        """Apply a command under its client's request id, at most once.
+        """Apply a command at most once, under its client's request id.
 
-        The future is done when the command is durable on a majority, and applied here. It gives what applying did; None
-        if this node has not seen that (see `WriteResult`). Raises `Overloaded`, `NotApplied` or `OutcomeUnknown`, at
-        once or from the future. A caller that has gone may cancel the future.
+        The future completes when the command is durable on a quorum and applied locally. It yields the result, or None
+        if this node did not observe one (see `WriteResult`). Raises `Overloaded`, `NotApplied` or `OutcomeUnknown`,
+        immediately or from the future. The caller may cancel the future.
         """
         self._lifecycle.ensure_running(may_be_applied=command.retry)
         result = self._writes.add(command, deadline, client)
@@ -376,9 +376,9 @@ class Node:
     # Reads
 
     def get(self, key: bytes, deadline: float, client: Client = None) -> asyncio.Future[bytes | None]:
-        """Read the value of a key, None if it has none, from a state with all writes acknowledged before the call.
+        """Start a linearizable read of a key. The future yields its value, or None if it does not exist.
 
-        Raises `Overloaded` or `NotApplied`, at once or from the future.
+        Raises `Overloaded` or `NotApplied`, immediately or from the future.
         """
         self._lifecycle.ensure_running()
         result = self._reads.add(key, deadline, client=client)
@@ -388,10 +388,10 @@ class Node:
     def read_keyspace(
         self, query: KeyspaceQuery[T], deadline: float, *, serializable: bool = False, client: Client = None
     ) -> asyncio.Future[T]:
-        """Run a query once the state has all writes acknowledged before the call; with `serializable`, at once.
+        """Run a query as a linearizable read or, with `serializable`, on the current local state.
 
-        The query may take long: other reads don't wait for it. Raises its `RequestError`, as `get` does, and
-        `ChangeRefused` if the keys of this node have no revisions.
+        A slow query does not block other reads. Raises the query's `RequestError`, the errors of `get`, and
+        `ChangeRefused` if this node's keys have no revisions.
         """
         self._lifecycle.ensure_running()
         result = self._reads.add_query(query, deadline, serializable=serializable, client=client)
@@ -399,9 +399,9 @@ class Node:
         return result
 
     def report_now(self, query: KeyspaceQuery[T]) -> T | None:
-        """Return what `report` would, if the query is brief and all that it needs is in memory; else None.
+        """Run a `report` query synchronously if it is small and its data is in memory. Otherwise return None.
 
-        All writes of an entry are answered in one step of the event loop. So long ranges wait their turn with reads.
+        All writes of an entry complete in one event loop iteration, so large ranges must queue with the other reads.
         """
         return self._state_machine.reader.read_now(query)
 
@@ -415,7 +415,7 @@ class Node:
             raise OutcomeUnknown(f"the write was applied, and its response could not be read: {cause}") from None
 
     async def catch_up(self, deadline: float) -> None:
-        """Wait until all writes are applied here that were acknowledged before the call. Raises as `get`."""
+        """Wait until all writes acknowledged before the call are applied locally. See `get` for errors."""
         await self.get(_NO_KEY, deadline)
 
     def _confirm_leader(self, deadline: float) -> asyncio.Future[int]:
@@ -427,7 +427,7 @@ class Node:
 
     @property
     def leader_id(self) -> int:
-        """The leader that this node knows; 0 if none."""
+        """The id of the current leader; 0 if unknown."""
         return self._raw.leader_id
 
     @property
@@ -438,12 +438,12 @@ class Node:
 
     @property
     def leads(self) -> bool:
-        """Whether this node believes that it leads."""
+        """Whether this node considers itself the leader."""
         return self._raw.leads
 
     @property
     def term(self) -> int:
-        """The term that this node knows."""
+        """This node's current term."""
         return self._raw.term
 
     @property
@@ -453,25 +453,28 @@ class Node:
 
     @property
     def peer_addresses(self) -> Mapping[int, str]:
-        """The Raft addresses at which this node reaches the others, by node id: newer than those of `members`."""
+        """The Raft addresses that this node uses for its peers, by node id. May be newer than `members`."""
         return self._membership.peer_addresses
 
     @property
     def replaced_addresses(self) -> Mapping[int, str]:
-        """Other Raft addresses where members may be, if the record of the members is wrong."""
+        """Fallback Raft addresses of members, in case the membership record is wrong."""
         return self._membership.replaced_addresses
 
     def set_withheld(self, *, is_withheld: bool) -> None:
-        """Say whether the cluster serves nobody until more members have its state: leases wait, and snapshots hurry."""
+        """Set whether the cluster serves no clients until more members have its state.
+
+        While set, the lease clock is paused and snapshots have priority.
+        """
         self.leases.are_paused = self._state_machine.database.are_snapshots_urgent = is_withheld
 
     def note_address(self, peer: int, instance_id: int, raft_address: str) -> None:
-        """Connect to a peer at the address where it was found."""
+        """Connect to a peer at a discovered address."""
         if not self._lifecycle.is_over:
             self._membership.note_address(peer, instance_id, raft_address)
 
     def has_other_process(self, node_id: int, instance_id: int, run_id: int) -> bool:
-        """Return whether a member runs as another process than `run_id`, which claims to be that member."""
+        """Return whether this instance of a member is already running under a different run id."""
         if (node_id, instance_id) == (self.node_id, self.settings.instance_id):
             return run_id not in (0, self.settings.run_id)
         return self._membership.has_other_process(node_id, instance_id, run_id)
@@ -482,7 +485,7 @@ class Node:
 
     @property
     def load(self) -> Load:
-        """Return the numbers of waiting requests and the sizes of log and history."""
+        """The current request counts, and the sizes of the log and the history."""
         return Load(
             writes_pending=len(self._writes),
             writes_failed=self._writes.failed,
@@ -499,7 +502,7 @@ class Node:
         )
 
     def database_property(self, name: str) -> int | None:
-        """Return a number of RocksDB's about the state, by its name without `rocksdb.`; None if unknown."""
+        """Return an integer RocksDB property by its name without the `rocksdb.` prefix, or None if unknown."""
         return self._state_machine.database.property_value(name)
 
 

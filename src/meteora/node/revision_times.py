@@ -1,7 +1,7 @@
-"""Keeps the timeline of revisions up to date while this node leads, and answers questions about it on any node.
+"""The mapping between revisions and times. The leader updates the timeline, and any node can query it.
 
-Rule: answers err to one side. A revision's time is never before its write, and the revision at a time has no later
-write. They are exact to `MARK_SECONDS`, and less for old revisions (see `meteora.state.timeline`) or after an outage.
+Errors are one-sided: a revision's time is never before its write, and the revision for a time includes no later write.
+The precision is `MARK_SECONDS`, and is coarser for old revisions (see `meteora.state.timeline`) or after an outage.
 """
 
 import time
@@ -22,18 +22,19 @@ from meteora.state.machine import StateMachine
 from meteora.state.timeline import Clocks, Timeline, first_from
 
 MARK_SECONDS: Final = 1.0
-"""Shortest time between two marks. Each is a log entry."""
+"""Minimum seconds between marks. Each mark is a log entry."""
 
 IDLE_MARK_SECONDS: Final = 60.0
-"""Time between two readings of the clocks while history ages and nobody writes; a tenth of the history if that is less.
-A restart of all nodes loses the running time since the last one."""
+"""Seconds between clock readings while an idle cluster has history to expire, capped at a tenth of the retention.
+Restarting all nodes loses the running time since the last reading.
+"""
 
 MAX_QUIET_STARTS: Final = 256
-"""Terms of which a node remembers that they began without an unmarked write. It reports the outages of other terms."""
+"""Maximum terms remembered as having started with all writes marked. The node reports outages for all other terms."""
 
 
 class RevisionTimes:
-    """The timeline as one node has it. `now` is the event loop's time; other times are Unix seconds."""
+    """One node's view of the timeline. `now` is an event loop time; other times are Unix seconds."""
 
     def __init__(self, settings: NodeSettings, raw: RawNode, state_machine: StateMachine, level: FeatureLevel) -> None:
         self._settings = settings
@@ -42,7 +43,9 @@ class RevisionTimes:
         self._state_machine = state_machine
         self._level = level
         self.timeline = Timeline()
-        """The state's timeline. Below its feature level: one in memory, which only ages the history."""
+        """The replicated timeline or, below its feature level, an in-memory one that is only used for history
+        retention.
+        """
         self._started_at: float | None = None
         """The loop's time at which the running time was 0."""
         self._checked_at = 0.0
@@ -52,11 +55,11 @@ class RevisionTimes:
         """The last reading that `check` has seen."""
         self._seen_term = 0
         self._inherited = 0
-        """The latest revision when this node first saw that term."""
+        """The latest revision when this node first saw `_seen_term`."""
         self._quiet_start: int | None = None
-        """The marked revision with which that term began, until the next mark or outage."""
+        """The revision at the start of `_seen_term` if it was already marked. The next mark or outage clears it."""
         self._quiet_starts: deque[int] = deque(maxlen=MAX_QUIET_STARTS)
-        """Such revisions whose next mark was in the same term, so that no outage has delayed it."""
+        """Earlier `_quiet_start` revisions whose next mark was in the same term, with no outage in between."""
 
     def check(self, now: float, revisions: Revisions) -> float:
         """Mark the latest revision if that is due, and return the cluster's running time in seconds."""
@@ -66,14 +69,14 @@ class RevisionTimes:
             self.timeline, self._started_at, self._marked_at = state.timeline, None, None
         before, self._reading = self._reading, self.timeline.clocks
         if is_replicated and self._reading != before and self._marked_term != self._raw.term:
-            # Another leader's count replaces this node's. It is lower if that one has restarted while nobody wrote.
+            # Adopt the other leader's running time. It is lower if that leader restarted while the cluster was idle.
             self._started_at = None
         self._note_outage(now, revisions.latest)
-        # This node's own reading is late by the time that it took to get here, so the earliest start is the truest.
+        # A reading arrives with a replication delay, so the earliest start time is the most accurate.
         started_at = now - self._reading.running_ms / 1000
         self._started_at = started_at if self._started_at is None else min(self._started_at, started_at)
         running_seconds = now - self._started_at
-        # A new leader has seen all readings of the others once it has applied an entry of its own.
+        # A new leader has seen all earlier readings once it has applied an entry of its own term.
         may_mark = not is_replicated or (self._raw.leads and state.applied_term == self._raw.term)
         if may_mark and self._is_due(now, running_seconds, revisions):
             self._marked_at, self._marked_term = now, self._raw.term
@@ -88,7 +91,7 @@ class RevisionTimes:
         return running_seconds
 
     def _note_outage(self, now: float, latest: int) -> None:
-        """Stop the running time without a leader, or in a pause that delays a mark. The next mark then shows that."""
+        """Stop the running time while there is no leader or a pause delays a mark. The next mark shows the gap."""
         seconds, self._checked_at = now - self._checked_at, now
         has_leader, marks = self._raw.leader_id, self.timeline.marks
         if has_leader and seconds <= MARK_SECONDS + self._settings.election_seconds:
@@ -134,7 +137,7 @@ class RevisionTimes:
         return [time_of(revision) for revision in revisions]
 
     def revision_at(self, unix_time: float) -> int | None:
-        """Return the latest revision at a time; None if that is before the history. Raises as `times_of`."""
+        """Return the latest revision at a time, or None if it predates the history. See `times_of` for errors."""
         timeline, (latest, compacted) = self._replicated()
         if unix_time >= self._wall_clock():
             return latest
@@ -144,7 +147,10 @@ class RevisionTimes:
         return timeline.marks[position].revision
 
     def outage_after(self, revision: int) -> float:
-        """Return the seconds by which an outage may have delayed the next revision's time. Raises as `times_of`."""
+        """Return the seconds by which an outage may have delayed the next revision's timestamp.
+
+        See `times_of` for errors.
+        """
         timeline, (latest, _) = self._replicated()
         marks, times = timeline.marks, timeline.unix_times()
         after = first_from(marks, revision + 1)
@@ -161,7 +167,7 @@ class RevisionTimes:
         return stopped_ms / 1000 + 2 * self._settings.election_seconds
 
     def oldest_time(self) -> float | None:
-        """Return the earliest time that has a revision; None if only the present has. Raises as `times_of`."""
+        """Return the time of the oldest uncompacted mark, or None if there is none. See `times_of` for errors."""
         timeline, (_, compacted) = self._replicated()
         timed = zip(timeline.marks, timeline.unix_times(), strict=True)
         return next((unix_ms / 1000 for mark, unix_ms in timed if mark.revision >= compacted), None)

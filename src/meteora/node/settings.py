@@ -1,4 +1,4 @@
-"""The settings that a node gets at its start."""
+"""The startup settings of a node."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
@@ -19,43 +19,48 @@ class NodeSettings:
     instance_id: int
     """The id of this node's data directory."""
     run_id: int
-    """A random number other than 0 that names this run of the node."""
+    """A random nonzero id of this run of the node."""
     tick_seconds: float
     election_ticks: int
     heartbeat_ticks: int
     snapshot_catchup_entries: int
     """Applied entries that the log keeps for slow followers. A follower that lacks more gets a snapshot."""
     is_founder: bool = False
-    """Whether this data directory was empty when it founded its cluster: not joined, restored or recovered."""
+    """Whether this data directory bootstrapped its cluster from empty, as opposed to a join, restore or recovery."""
     note_caught_up: Callable[[], Awaitable[bool]] | None = None
-    """Stores that this new member has caught up. None if the data directory has no mark of a new member."""
+    """The callback that persists that this new member has caught up. None if the directory is not marked as a new
+    member.
+    """
     is_id_given: bool = True
-    """Whether the node was started with its id. Otherwise it may have had any other one before it lost its data."""
+    """Whether the node id was set explicitly. If not, the node may have had any other id before it lost its data."""
     known_promises: Mapping[int, Promises] = field(default_factory=dict)
-    """The promises of the other members by their instance ids, as the node's last run has noted them."""
+    """The other members' promises by instance id, as saved by the node's previous run."""
     lease_reads: bool
-    """See `meteora.raft.core.Settings`: it needs good clocks, and the same setting on all members."""
+    """Whether to use lease reads, which need reliable clocks and the same setting on all members. See
+    `meteora.raft.core.Settings`.
+    """
     clock: Callable[[], float]
-    """A clock in seconds that goes on while this process, or the machine, stands still. It measures the leader's lease,
-    and the age of a read."""
+    """A clock in seconds that keeps running while the process or machine is suspended. It measures the leader lease and
+    the age of stale reads.
+    """
     wall_clock: Callable[[], float] | None = None
-    """Unix time in seconds, which only dates revisions, and may jump. None: the node proposes no marks."""
+    """A Unix clock in seconds that only timestamps revisions and may jump. If None, no marks are proposed."""
     random_below: Callable[[int], int]
     release: Release = OWN_RELEASE
-    """The release of this node, which has its feature level."""
+    """This node's release, including the feature level that it supports."""
     reads_at_once: int = 1_024
-    """Values that are read together at most: all of them are in memory then."""
+    """Maximum values per read batch. All of them are in memory at the same time."""
     history: Retention = _DEFAULT_RETENTION
     quota_bytes: int = 0
-    """Quota of the state; 0: none."""
+    """The storage quota in bytes; 0 disables it."""
     min_free_bytes: int | None = 0
-    """Space that has to stay free on the disk; None: the default for its size."""
+    """Minimum free bytes on the disk; None derives it from the disk size."""
     watch_progress_seconds: float = 600.0
-    """Seconds after which a quiet watch gets its progress, and up to a tenth more."""
+    """Seconds between progress notifications for an idle watch, plus up to 10% jitter."""
     disk_space: Callable[[], DiskSpace] | None = None
-    """Measures the disk, on a thread; None: the disk is not measured."""
+    """The function that measures the disk, called on a thread. None disables measurement."""
 
     @property
     def election_seconds(self) -> float:
-        """Seconds of an election timeout: a request without an answer for as long may be lost."""
+        """The election timeout in seconds. A request with no response for this long may be lost."""
         return self.election_ticks * self.tick_seconds

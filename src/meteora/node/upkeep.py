@@ -1,4 +1,4 @@
-"""The ticks of a node, and all that it checks at each."""
+"""A node's tick timer and periodic checks."""
 
 import asyncio
 from contextlib import suppress
@@ -39,17 +39,17 @@ from meteora.state.machine import StateMachine
 from meteora.transport.interface import Transport
 
 TRANSFER_PAUSE_SECONDS: Final = 60.0
-"""Seconds between two transfers of the leadership because of low disk space: each holds up deletes."""
+"""Minimum seconds between leadership transfers caused by low disk space. Each transfer delays deletes."""
 
 LONG_READ_SECONDS: Final = 5.0
-"""Seconds without any progress after which long reads end, once their deadlines are over."""
+"""Seconds without progress after which long-running reads fail, if they are past their deadline."""
 
 _log = get_logger("node")
 
 
 @dataclass(eq=False, kw_only=True)
 class Upkeep:
-    """Ticks the core of one node, and keeps the node in order. Times are the event loop's, in seconds."""
+    """The timer that ticks the core and runs periodic checks. Times are event loop times in seconds."""
 
     settings: NodeSettings
     raw: RawNode
@@ -84,17 +84,17 @@ class Upkeep:
         self._ticker: asyncio.TimerHandle | None = None
         self.history = History(self.settings.history, self.settings.quota_bytes)
         self._is_history_cut = False
-        """Whether the log says so."""
+        """Whether the shortened history has been logged."""
         self._transfer_at = 0.0
-        """Earliest time of the next transfer of the leadership because of low disk space."""
+        """Earliest time of the next leadership transfer caused by low disk space."""
 
     def start(self, transport: Transport) -> None:
-        """Begin to tick, with `transport` as the way to the peers."""
+        """Start ticking, using `transport` to reach the peers."""
         self._transport = transport
         self._schedule_tick()
 
     def stop(self) -> None:
-        """Tick no more."""
+        """Stop ticking."""
         if self._ticker is not None:
             self._ticker.cancel()
 
@@ -102,8 +102,8 @@ class Upkeep:
         self._ticker = self._loop.call_later(self.settings.tick_seconds, self._tick)
 
     def _tick(self) -> None:
-        # An event loop that was held up has missed ticks. The node does not make up for them: after a pause it would
-        # depose a leader whose heartbeats are still unread in its socket.
+        # Ticks missed by a blocked event loop are not replayed here. Otherwise, after a pause, the node would depose a
+        # leader whose heartbeats are still unread in its socket.
         self._schedule_tick()
         self.lifecycle.release_tick_waiters()
         with self.lifecycle.stops_on_error():
@@ -131,14 +131,14 @@ class Upkeep:
         self.stale_reads.check(has_leader=bool(self.raw.leader_id))
 
     def _gets_changes(self) -> bool:
-        """Return whether a leader's changes get here. Its heartbeats also reach a node that can acknowledge nothing."""
+        """Return whether replication reaches this node. Heartbeats also reach a node that can't acknowledge."""
         if self.stale_reads.staleness.is_behind and self.log_write.slow_seconds():
             return False
         return bool(self.raw.leader_id) and self.raw.leader_id not in self._transport.disconnected()
 
     def _check_requests(self, now: float) -> None:
-        """Check whether late writes are lost, repeat late reads, and answer requests whose deadline is over."""
-        if not self.state_machine.is_applying_long:  # Then they have arrived, and wait for that.
+        """Check whether late writes are lost, retry late reads, and fail requests past their deadline."""
+        if not self.state_machine.is_applying_long:  # Otherwise the long-running command explains the delay.
             not_since = now - self.settings.election_seconds
             if self.barriers.sent_at <= not_since and self.writes.has_in_flight(not_since):
                 self.barriers.is_due = True
@@ -151,9 +151,9 @@ class Upkeep:
         self.changes.expire(now, why)
 
     def _check_log_write(self) -> None:
-        """Log a write to the log that does not end, and let a node lead that can write.
+        """Log a stalled log write, and transfer leadership if the other voters form a quorum.
 
-        Heartbeats go on until then: without a successor, this slow leader is better than none.
+        Heartbeats continue until then, because a slow leader is better than none.
         """
         took_seconds = self.log_write.slow_seconds()
         if not took_seconds:
@@ -165,7 +165,7 @@ class Upkeep:
                 self.raw.transfer_leader(successor)
 
     def _check_disk_space(self, now: float) -> None:
-        """Refuse puts while a voter is short of disk space, and let a node lead that has enough."""
+        """Update the space alarms, and transfer leadership if this leader is low on disk space."""
         self.disk_space.measure_if_due(now, self._transport.report_disk_usage)
         voters = self.membership.members.configuration.all_voters
         if self.space.update_alarms(voters, now, self.state_machine.alarms):
@@ -178,14 +178,14 @@ class Upkeep:
                 self.raw.transfer_leader(successor)
 
     def _replicated_index(self) -> int:
-        """Return the index up to which no follower needs this node's log. One that is down may take a snapshot."""
+        """Return the index up to which no follower needs the log. One that is down can get a snapshot later."""
         status, active = self.raw.status(), self.raw.heard
         snapshot_fits = self.space.own.stored_bytes < self.space.own.free_bytes
         needed = (each.match_index for peer, each in status.peers.items() if peer in active or not snapshot_fits)
         return min([status.applied_index, *needed])
 
     def _compact_history(self, now: float) -> None:
-        """Propose to remove history that is old enough, or takes too much space, if this node leads."""
+        """Propose a compaction of expired or oversized history, if this node is the leader."""
         state, revisions = self.state_machine, self.state_machine.revisions()
         if revisions is None:
             return
@@ -202,7 +202,8 @@ class Upkeep:
             if revision <= revisions.latest:
                 self.raw.propose([encode_batch([compact(revision)])])
             elif state.level >= LEVEL_OF_FULL_COMPACTION and is_large_revision(state.database.rocks, revisions.latest):
-                # The keys in the events of one delete can fill a store by themselves. The next compaction passes them.
+                # The events of a single delete can fill the store. Add a revision so that the next compaction removes
+                # them.
                 self.raw.propose([encode_batch([raise_revision(revision)])])
 
     def _log_history_cut(self) -> None:
@@ -216,7 +217,7 @@ class Upkeep:
         self._is_history_cut = is_cut
 
     def _compare_states(self, now: float) -> None:
-        """Tell the others the checksums of this node's state, and stop if the state has diverged from theirs."""
+        """Send this node's state checksums to the peers, and stop if its state has diverged."""
         if not self.divergence.is_due(now):
             return
         checkpoints, before = self.state_machine.checkpoints(), self.divergence.differing

@@ -1,1 +1,1 @@
-"""The members, the leader and the releases of the cluster, as one node knows them."""
+"""One node's view of the cluster's members, leader and releases."""

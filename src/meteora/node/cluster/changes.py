@@ -1,7 +1,7 @@
-"""Changes of the membership at the leader: it makes one after another.
+"""Membership changes on the leader, one at a time.
 
-A change takes effect when its entry is applied. It is reported as made once a majority of the resulting members has on
-disk that it is committed. Before, the others might count on a removed member if this node were lost.
+A change takes effect when its entry is applied. It is acknowledged once a quorum of the new configuration has persisted
+its commit. Until then, the other members might still depend on a removed member if this node failed.
 """
 
 import asyncio
@@ -19,10 +19,10 @@ from meteora.raft.errors import InvalidConfChange, ProposalDropped
 from meteora.raft.membership import Configuration
 
 PROMOTION_LAG_ENTRIES: Final = 100
-"""Entries that a learner may lack when it is made a voter: they are on their way."""
+"""Maximum lag of a learner at promotion, in entries. It allows for entries in flight."""
 
 SPREAD_SECONDS: Final = 1.0
-"""Longest wait for a majority to learn of a promotion. The members must be listed without a majority, too."""
+"""Maximum seconds to wait for a quorum to learn of a promotion. Listing members must also work without a quorum."""
 
 
 class PendingChanges:
@@ -33,10 +33,10 @@ class PendingChanges:
         self._pending: dict[int, tuple[int, float, asyncio.Future[None]]] = {}
 
     def add(self, index: int, term: int, deadline: float) -> asyncio.Future[None]:
-        """Return a future that is done when the entry (index, term) is applied.
+        """Return a future that completes when the entry (index, term) is applied.
 
-        It raises `NotApplied` if another entry takes its place. It raises `OutcomeUnknown` if neither happens before
-        the deadline, in the event loop's time, or if this node first proposes another change at the same index.
+        The future raises `NotApplied` if another entry overwrites that entry. It raises `OutcomeUnknown` if neither
+        happens before the deadline (event loop time), or if this node first proposes another change at the same index.
         """
         displaced = self._pending.pop(index, None)
         if displaced is not None:
@@ -46,7 +46,7 @@ class PendingChanges:
         return result
 
     def applied(self, index: int, term: int) -> None:
-        """Answer the caller that waits for the entry at `index`, which is of `term`."""
+        """Resolve the change that waits at `index`, given the term of the applied entry."""
         if index not in self._pending:
             return
         proposed_term, _, result = self._pending.pop(index)
@@ -58,7 +58,7 @@ class PendingChanges:
             result.set_exception(NotApplied("another leader's entry overwrote the change: try again"))
 
     def skipped(self, index: int) -> None:
-        """Answer the callers that wait for entries up to `index`: a snapshot replaced them, so their terms are lost."""
+        """Fail the changes up to `index` with `OutcomeUnknown`: a snapshot has replaced their entries."""
         for each, (_, _, result) in list(self._pending.items()):
             if each <= index:
                 del self._pending[each]
@@ -66,14 +66,14 @@ class PendingChanges:
                     result.set_exception(OutcomeUnknown("the change may have been applied: check the cluster status"))
 
     def expire(self, now: float, why: str) -> None:
-        """Answer the callers whose deadline is over."""
+        """Fail the changes that are past their deadline, and drop cancelled ones."""
         for index, (_, deadline, result) in list(self._pending.items()):
             if deadline <= now or result.done():
                 del self._pending[index]
                 _fail_as_unknown(result, why)
 
     def give_up_all(self, why: str) -> None:
-        """Answer all callers: the node stops."""
+        """Fail all pending changes because the node is stopping."""
         self.expire(float("inf"), why)
 
 
@@ -83,12 +83,11 @@ def _fail_as_unknown(result: asyncio.Future[None], why: str) -> None:
 
 
 class MembershipChanges:
-    """Makes the changes that callers want, and promotes learners. Deadlines are in the event loop's time."""
+    """Requested membership changes and automatic learner promotion. Deadlines are event loop times."""
 
     def __init__(
         self, raw: RawNode, lifecycle: Lifecycle, membership: Membership, pending: PendingChanges, removal: OwnRemoval
     ) -> None:
-        """`removal` is that of this node."""
         self._raw = raw
         self._lifecycle = lifecycle
         self._membership = membership
@@ -99,10 +98,10 @@ class MembershipChanges:
         self._loop = asyncio.get_running_loop()
 
     async def make(self, change: ConfChange, deadline: float) -> None:
-        """Make a change, here at the leader, once all earlier changes are applied.
+        """Make a membership change on the leader, after all earlier changes are applied.
 
-        When this returns, the change can't be lost. Raises `ChangeRefused` if the change makes no sense, or adds a
-        voter that has yet to catch up; `NotApplied` if this node doesn't lead, or has not proposed the change in time;
+        When this returns, the change can't be lost. Raises `ChangeRefused` if the change is invalid or adds a voter
+        that has not caught up, `NotApplied` if this node is not the leader or can't propose the change in time, or
         `OutcomeUnknown`.
         """
         await self.wait_for_others(deadline)
@@ -112,10 +111,10 @@ class MembershipChanges:
         await self._spread_commit(deadline)
 
     async def wait_for_others(self, deadline: float) -> None:
-        """Wait until no change is under way at this leader.
+        """Wait until this leader has no pending membership change.
 
-        A caller that decides on a change then, and calls `make` without another `await` between, decides on the current
-        members. Raises `NotApplied` after the deadline, or if this node doesn't lead.
+        A caller that then calls `make` without an intervening `await` bases its change on the current membership.
+        Raises `NotApplied` after the deadline, or if this node is not the leader.
         """
         self._lifecycle.ensure_running()
         while self._raw.has_pending_change:
@@ -127,14 +126,14 @@ class MembershipChanges:
             raise NotApplied("the change was not made: only the leader changes the membership")
 
     def answers(self) -> dict[int, int]:
-        """Return a mark of the present for `silent_voters_after`."""
+        """Return the response count of each peer, as a baseline for `silent_voters_after`."""
         return self._raw.answers
 
     def silent_voters_after(self, change: ConfChange, since: Mapping[int, int]) -> frozenset[int]:
-        """Return the voters after `change` that have not answered since a mark, if the others are no majority.
+        """Return the unresponsive voters after `change`, if the responsive ones would not form a quorum.
 
-        An earlier answer does not count: an operator often removes one node just after stopping another.
-        Returns none if the change leaves the voters as they are. Raises `ChangeRefused` if it can't be made at all.
+        Only responses after the baseline `since` count, because operators often remove one node right after stopping
+        another. The result is empty if the voters don't change. Raises `ChangeRefused` if the change is invalid.
         """
         answered = {peer for peer, count in self._raw.answers.items() if count not in (0, since.get(peer))}
         after, heard = self._after(change), self._raw.heard & (answered | {self._raw.leader_id})
@@ -142,9 +141,10 @@ class MembershipChanges:
         return frozenset() if is_same or after.has_majority(heard) else after.voters - heard
 
     def promote_learners(self) -> None:
-        """Make a voter of a learner that asked for it and has caught up, or that was a voter of etcd.
+        """Promote one learner that is marked for promotion and has caught up or was an etcd voter.
 
-        Such a member may still vote in etcd, or return there. Once it counts here, both sides can't have a majority.
+        An etcd voter may still vote in etcd, or roll back to it. Once it counts toward the quorum here, at most one of
+        the two clusters can have a quorum.
         """
         members = self._membership.members
         if not self._raw.leads or not members.configuration.learners:
@@ -173,9 +173,9 @@ class MembershipChanges:
         await self.spread_promotions(deadline)
 
     async def spread_promotions(self, deadline: float) -> None:
-        """Wait briefly until a majority knows of the promotions that this leader has applied.
+        """Wait briefly until a quorum knows of the promotions that this leader has applied.
 
-        Before that, the new voters can't replace this node.
+        Until then, the new voters can't elect a replacement for this node.
         """
         deadline = min(deadline, self._loop.time() + SPREAD_SECONDS)
         with suppress(NotApplied, OutcomeUnknown):
@@ -201,9 +201,9 @@ class MembershipChanges:
                 )
 
     def _knows_itself_in(self, peer: int) -> bool:
-        """Return whether a peer has the entry that admitted it. Before, it would be a voter that doesn't vote.
+        """Return whether a peer has the entry that admitted it. Without that entry, the peer does not vote.
 
-        See `Raft.is_stranger`. The entry of the last change stands for that one.
+        See `Raft.is_stranger`. The index of the last membership change serves as an upper bound.
         """
         progress = self._raw.status().peers.get(peer)
         return progress is not None and progress.match_index >= self._membership.changed_at_index
@@ -221,7 +221,7 @@ class MembershipChanges:
             raise refusal
 
     def _applied_here(self, deadline: float) -> asyncio.Future[None]:
-        """Return a future that is done when the newest entry is applied. It raises as `PendingChanges.add` says."""
+        """Return a future that completes when the last entry is applied. See `PendingChanges.add` for errors."""
         self._lifecycle.ensure_running()
         status = self._raw.status()
         result = self._pending.add(status.last_index, status.term, deadline)
@@ -229,12 +229,12 @@ class MembershipChanges:
         return result
 
     async def _spread_commit(self, deadline: float) -> None:
-        """Wait until a majority of the current members has on disk that the last change is committed.
+        """Wait until a quorum of the current configuration has persisted the commit of the last change.
 
-        A member that has the empty entry after the change has, by the same write, the commit index that came with it.
+        The leader proposes an empty entry, which each member persists together with the accompanying commit index.
         Raises `OutcomeUnknown`.
         """
-        # A leader that removed itself stays until as many know it.
+        # A leader that removed itself waits until a quorum has applied the removal.
         while not (self._removal.over.done() if self._removal.is_applied else self._has_proposed_nothing()):
             await self._lifecycle.next_tick()
             has_lost_lead = not self._raw.leads and not self._removal.is_applied
@@ -249,7 +249,7 @@ class MembershipChanges:
             raise OutcomeUnknown("another leader took over, which may or may not know of the change") from error
 
     def _has_proposed_nothing(self) -> bool:
-        """Propose an empty entry. Return whether the core took it: during a transfer, for one, it does not."""
+        """Propose an empty entry. Return False if the core can't accept it, as during a leadership transfer."""
         if not self._raw.leads:
             return False
         is_proposed = False

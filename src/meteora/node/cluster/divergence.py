@@ -1,18 +1,18 @@
-"""The alarm for replicas that part: members tell one another what their states are, and the odd one out stops.
+"""Divergence detection: members exchange state checksums, and a diverged member stops.
 
-Applying the same log gives the same state, whatever the machine. If it does not (a bug, or memory that lies), members
-answer the same read differently, and nothing else would ever notice.
+Applying the same log must give the same state on every machine. After a bug or memory corruption, members would
+otherwise silently return different results for the same read.
 
-Once a second each member sends its newest checkpoints (`meteora.state.checksum`) to all others. Each judges itself
-alone, by what it was told, so nobody can be stopped by another one's mistake:
+Once a second, each member sends its latest checkpoints (`meteora.state.checksum`) to all peers. Each member decides
+only for itself, so one member's wrong decision can't stop another:
 
-- If a majority of the voters agree on another checksum than its own, it stops.
-- If all voters have spoken, and no majority agrees on any, those who differ from the leader stop: with two voters, the
-  follower.
-- Else it says what it sees, and waits for the others.
+- If a quorum agrees on a different checksum, the member stops.
+- If all voters have reported and no checksum has a quorum, the members that differ from the leader stop. With two
+  voters, that is the follower.
+- Otherwise the member logs the mismatch and waits for more reports.
 
-Reports never become wrong, because a state at one index does not change; so loss, delay and repetition do no
-harm, and no term or time goes into it.
+The state at a given index never changes, so reports need no term or timestamp. Lost, delayed and duplicate reports are
+harmless.
 """
 
 from collections.abc import Mapping, Sequence
@@ -24,42 +24,42 @@ from meteora.raft.membership import Configuration
 from meteora.state.checksum import Checkpoint, decode_checkpoints
 
 REPORT_SECONDS: Final = 1.0
-"""Between two reports: of less than 700 bytes, to each of the others."""
+"""Seconds between reports. A report is under 700 bytes per peer."""
 
 _log = get_logger("node")
 
 
 class DivergenceAlarm:
-    """The reports that one member has of the states of the others."""
+    """The comparison of this node's state checksums with those that its peers report."""
 
     def __init__(self, node_id: int) -> None:
         self._node_id = node_id
         self._due_at = 0.0
         self._heard: dict[int, dict[tuple[int, int], int]] = {}
-        """By member: checksums by index and begin of the chain, as last told."""
+        """Each member's last reported checksums, keyed by (index, start index of the checksum chain)."""
         self._differing: set[int] = set()
-        """The members of which it was logged."""
+        """The members whose mismatch has been logged."""
 
     @property
     def differing(self) -> frozenset[int]:
-        """The members whose states were seen to differ from this one."""
+        """The members whose state was found to differ from this node's."""
         return frozenset(self._differing)
 
     def is_due(self, now: float) -> bool:
-        """Whether it is time to report and to compare; if so, it is not for a while. `now` in seconds."""
+        """Return whether a report is due, and if so schedule the next one. `now` is in seconds."""
         if now < self._due_at:
             return False
         self._due_at = now + REPORT_SECONDS
         return True
 
     def heard(self, member: int, report: bytes) -> None:
-        """A member has sent its checkpoints."""
+        """Record the checkpoints that a member has reported."""
         self._heard[member] = {(index, begun_at): checksum for index, begun_at, checksum in decode_checkpoints(report)}
 
     def compare(self, own: Sequence[Checkpoint], configuration: Configuration, leader_id: int) -> None:
-        """Compare what is known of the members' states with this node's own.
+        """Compare the reported checksums with this node's own.
 
-        Raises `StateDiverged` if this node is the odd one out.
+        Raises `StateDiverged` if this node is the one that has diverged.
         """
         self._heard = {each: told for each, told in self._heard.items() if each in configuration.members}
         self._differing &= self._heard.keys()
@@ -93,9 +93,9 @@ class DivergenceAlarm:
 
 
 def _right_checksum(checksums: Mapping[int, int], configuration: Configuration, leader_id: int) -> int | None:
-    """Return the checksum at one index that counts as correct; None if the reports are not enough."""
+    """Return the authoritative checksum at one index, or None if there are too few reports."""
     for checksum in set(checksums.values()):
         if configuration.has_majority([each for each, has in checksums.items() if has == checksum]):
             return checksum
-    # The leader's state counts if all are known and no majority can come any more.
+    # The leader breaks the tie if all voters have reported and no checksum has a quorum.
     return checksums.get(leader_id) if configuration.all_voters <= checksums.keys() else None

@@ -1,6 +1,6 @@
-"""The leader as one node knows it, and transfers of leadership.
+"""Leader tracking and leadership transfers.
 
-Writes wait during a transfer, until the successor leads or the transfer is given up.
+Writes wait during a transfer, until the successor is elected or the transfer is aborted.
 """
 
 import asyncio
@@ -21,19 +21,19 @@ _log = get_logger("node")
 
 
 class LeadershipLog:
-    """Logs each change of the leader: one line when a leader is lost, with the reason, and one for the next leader."""
+    """Logging of leader changes: one line with the reason when a leader is lost, and one for the next leader."""
 
     def __init__(self, counts: NodeCounts, events: RecentEvents, term: int) -> None:
-        """`counts` and `events` get each change, too."""
+        """Also record leader changes in `counts` and `events`."""
         self._counts = counts
         self._events = events
         self.last: View = (term, 0, RoleName.FOLLOWER)
         self.has_known_leader = False
-        """Whether the node has heard of a leader in this run."""
+        """Whether the node has known a leader since it started."""
         self._is_search_logged = False
 
     def note(self, now: View) -> bool:
-        """Note a view that differs from the last one. Return whether a leader was elected since."""
+        """Record a changed view. Return whether it shows a newly elected leader."""
         before, self.last = self.last, now
         is_elected = now[1] != 0 and now[:2] != before[:2]
         self.has_known_leader |= now[1] != 0
@@ -72,7 +72,7 @@ def _why_no_leader(before: View, now: View) -> str:
 
 
 class Leadership:
-    """The leadership as one node knows it. Deadlines are in the event loop's time, in seconds."""
+    """One node's view of the leadership. Deadlines are event loop times in seconds."""
 
     def __init__(
         self, raw: RawNode, lifecycle: Lifecycle, membership: Membership, log: LeadershipLog, *, heartbeat_ticks: int
@@ -92,20 +92,20 @@ class Leadership:
         return now != self._log.last and self._log.note(now)
 
     def hears(self, peer: int) -> bool:
-        """Return whether this leader has heard `peer` within the last one to two election timeouts."""
+        """Return whether this leader has heard from `peer` within the last one to two election timeouts."""
         return peer in self._raw.heard
 
     def count_silence(self) -> None:
-        """Count a tick for each member that this leader does not hear."""
+        """Count a tick for each member that this leader has not heard from recently."""
         silent = self._raw.configuration.members - self._raw.heard if self._raw.leads else ()
         self._silent_ticks = {peer: self._silent_ticks.get(peer, 0) + 1 for peer in silent}
 
     def silent_ticks(self, peer: int) -> int:
-        """Return for how many ticks this node has led, and `hears` has been false."""
+        """Return the number of consecutive ticks for which this leader has considered `peer` inactive."""
         return 0 if self.hears(peer) else self._silent_ticks.get(peer, 0)
 
     async def wait_for_leader(self, deadline: float) -> bool:
-        """Wait until a leader and its address are known. Return False if that takes beyond the deadline."""
+        """Wait until the leader and its address are known. Return False on timeout or if the node stops."""
         while self._raw.leader_id not in self._membership.members.by_id:
             if self._lifecycle.is_over or self._loop.time() >= deadline:
                 return False
@@ -113,7 +113,7 @@ class Leadership:
         return True
 
     def why_unanswered(self) -> str:
-        """Return why a request got no answer in time, as the beginning of a sentence."""
+        """Return the reason for a request timeout, as an error message prefix."""
         if self._lifecycle.is_over:
             return "the node is stopping"
         if self._raw.leader_id:
@@ -123,7 +123,7 @@ class Leadership:
     # Transfer
 
     def best_successor(self, is_fit: Callable[[int], bool] = lambda _: True) -> int:
-        """Return the fit voter whose log is longest, of the responsive ones if possible; 0 if none is active."""
+        """Return the eligible voter with the longest log, preferring responsive ones, or 0 if none is active."""
         status, responsive = self._raw.status(), self._raw.responsive
         others = status.configuration.voters - {self._node_id}
         alive = [peer for peer in sorted(others) if peer in responsive or status.peers[peer].recent_active]
@@ -131,9 +131,9 @@ class Leadership:
         return max(fit, key=lambda peer: (peer in responsive, status.peers[peer].match_index), default=0)
 
     async def hand_over(self, timeout_seconds: float) -> bool:
-        """Transfer the leadership to the best successor. Return whether this node has ceased to lead.
+        """Transfer leadership to the best successor. Return whether this node is no longer the leader.
 
-        A successor that falls silent is replaced at once: a transfer by itself would wait for an election timeout.
+        An unresponsive successor is replaced immediately, whereas the core would wait for an election timeout.
         """
         deadline = self._loop.time() + timeout_seconds
         patience_ticks = self._heartbeat_ticks + 2
@@ -142,7 +142,7 @@ class Leadership:
             if successor and (not transferee or (transferee not in responsive and successor in responsive)):
                 self._transfer(successor)
             if not successor:
-                # A new leader takes no peer for active before the answers to its first heartbeat.
+                # A new leader considers all peers inactive until they respond to its first heartbeat.
                 patience_ticks -= 1
                 if patience_ticks < 0 or self._raw.configuration.voters == {self._node_id}:
                     return False
@@ -150,10 +150,11 @@ class Leadership:
         return not self._raw.leads
 
     async def hand_over_to(self, successor: int, deadline: float) -> None:
-        """Transfer the leadership to `successor`, another voter: it leads when this returns.
+        """Transfer leadership to the voter `successor`, and wait until it is the leader.
 
-        This is one attempt, for an election timeout, because writes wait during it. Raises `NotApplied` if this node
-        doesn't lead, `OutcomeUnknown` if `successor` has not taken over in time: it may still do so.
+        There is only one attempt, limited to an election timeout, because a transfer blocks writes. Raises `NotApplied`
+        if this node is not the leader or a third node is elected, and `OutcomeUnknown` on timeout: `successor` may
+        still take over.
         """
         self._lifecycle.ensure_running()
         if not self._raw.leads:
@@ -169,7 +170,7 @@ class Leadership:
         self._lifecycle.wake()
 
     def _ensure_may_succeed(self, successor: int, deadline: float) -> None:
-        """Raise as `hand_over_to` does, unless `successor` may be about to lead."""
+        """Raise an error if the transfer to `successor` has failed or timed out."""
         leader_id = self._raw.leader_id
         if self._lifecycle.is_over:
             raise OutcomeUnknown(f"node {self._node_id} is stopping: node {successor} may still become leader")

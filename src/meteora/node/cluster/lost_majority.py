@@ -1,7 +1,7 @@
-"""The warning of a member that stays without a leader: whom it reaches, where its log ends, and the way out.
+"""The quorum loss warning, which names the unreachable voters, the last log entry and the remedy.
 
-The member with the newest data has no reason to stop when the others refuse their old copies. So only this warning
-tells the operator about it.
+When other members stop because their data directories are old copies, the member with the newest data keeps running.
+Only this warning gives the operator its log position.
 """
 
 import asyncio
@@ -25,19 +25,19 @@ _log = get_logger("node")
 
 
 def end_of(log: RaftLog) -> str:
-    """Return the position by which an operator compares members, in the words of `meteora recover`."""
+    """Describe the last log entry as `meteora recover` does, so that operators can compare members."""
     last_index = log.last_index()
     return f"its log ends at entry {last_index}, of term {log.term(last_index)}"
 
 
 def report_broken_rule(log: RaftLog, failed: "asyncio.Future[None]") -> None:
-    """Log the position of a node that has found a rule of Raft broken. Old copies of a majority can cause that."""
+    """Log the last log position after a Raft invariant violation, which old copies on a quorum can cause."""
     if not failed.cancelled() and isinstance(failed.exception(), InvariantViolation):
         _log.error("Raft invariant violated", position=end_of(log))
 
 
 class LostMajority:
-    """Warns while one node has no leader, and is connected to no majority. Times are the event loop's, in seconds."""
+    """The check for a leaderless node that can't reach a quorum. Times are event loop times in seconds."""
 
     def __init__(self, settings: NodeSettings, raw: RawNode, log: RaftLog) -> None:
         self._patience_ticks = PATIENCE_TIMEOUTS * settings.election_ticks
@@ -47,7 +47,7 @@ class LostMajority:
         self._warn_at = 0.0
 
     def check(self, now: float, disconnected: Callable[[], Collection[int]]) -> None:
-        """Count a tick, and warn if that is due. `disconnected` returns the peers without a stream."""
+        """Count a tick and log the warning when due. `disconnected` returns the peers without a stream."""
         if self._raw.leader_id:
             self._leaderless_ticks, self._warn_at = 0, 0.0
             return

@@ -1,11 +1,10 @@
-"""The members of the cluster: the core's configuration with their addresses.
+"""Membership records: the core's configuration plus the members' addresses.
 
-A record of it is kept with the applied index, in one atomic write of the state machine, so that the two can't disagree
-after a crash. A membership change carries the new members' records as its context.
+The state machine stores the record atomically with the applied index, so the two agree after a crash. A membership
+change carries the new members' records in its context.
 
-Rule: a release that does not know a field of these records stops at it, and must: it would leave it out of the record
-that it writes, and have another state than the others. So another field belongs to a level of `meteora.features`, and
-below that level it is not written.
+A release must stop when it reads an unknown member field. Otherwise it would drop the field on the next write, and its
+state would diverge. So every new field belongs to a level in `meteora.features` and is not written below that level.
 """
 
 import json
@@ -22,47 +21,52 @@ MEMBERS_VERSION = 1
 _LATER = "; if a later release wrote it, start this node with that release"
 
 _OPTIONAL = frozenset({"name", "client_urls", "moved_from"})
-"""Fields of a member that are left out if they are empty: earlier releases stop at them."""
+"""Member fields that are omitted when empty, because earlier releases reject them."""
 
 MAX_REMOVED = 1_000
-"""Former members that are remembered, so that they can be told; an older one is only not answered."""
+"""Maximum former members on record. Older ones are no longer notified of their removal when they connect."""
 
 ABSENT: Final = ("etcd:",)
-"""The `client_urls` of a voter of etcd that has yet to join the swapped cluster. No node can state them.
+"""The `client_urls` marker of an etcd voter that has not joined during an in-place migration. No node can advertise it.
 
-A voter that joins before it counts keeps them after its own, until it counts.
+A member that joins before its promotion keeps the marker after its own URLs until it is promoted.
 """
 
 
 class Member(NamedTuple):
-    """One member as the others know it."""
+    """The replicated record of one member."""
 
     kv_address: str
     """host:port."""
     raft_address: str
     """host:port."""
     instance_id: int = 0
-    """Drawn once for a data directory: another directory under the same node id is another node. 0: not known yet."""
+    """The random id of the data directory, or 0 if not known yet. Another directory with the same node id is another
+    node.
+    """
     promote: bool = False
-    """Becomes a voter by itself once it has caught up."""
+    """Whether the learner is promoted automatically once it has caught up."""
     name: str = ""
     client_urls: tuple[str, ...] = ()
-    """The URLs that the member advertises; empty if `kv_address` says it all."""
+    """The URLs that the member advertises; empty if `kv_address` is sufficient."""
     moved_from: str = ""
-    """The Raft address that an operator has replaced, for as long as the member itself states no other."""
+    """The Raft address that an operator has replaced, kept until the member advertises a different one."""
 
     @property
     def is_absent(self) -> bool:
-        """Whether this is the place of a voter that may still run etcd. It counts for majorities, and casts no vote."""
+        """Whether this is a placeholder for a voter that may still run etcd.
+
+        Once promoted, it counts toward the quorum size but casts no vote.
+        """
         return not self.instance_id and self.client_urls == ABSENT
 
     @property
     def is_uncounted(self) -> bool:
-        """Whether this is a voter of etcd that has yet to count as a voter here."""
+        """Whether this is an etcd voter that has not been promoted in this cluster yet."""
         return self.promote and self.client_urls[-1:] == ABSENT
 
     def promoted(self) -> "Member":
-        """Return this record for a member that has reached its role."""
+        """Return this record without the markers of a pending promotion."""
         has_joined = self.is_uncounted and not self.is_absent
         return self._replace(promote=False, client_urls=self.client_urls[:-1] if has_joined else self.client_urls)
 
@@ -71,7 +75,7 @@ class Member(NamedTuple):
         return self if level >= LEVEL_OF_NAMES else self._replace(name="", client_urls=(), moved_from="")
 
     def restated(self, stated: "Member") -> "Member":
-        """Return this record with the name and the addresses that the member states. An operator's move stands."""
+        """Return this record with the advertised name and addresses, preserving an operator's address change."""
         place = self if stated.raft_address == self.moved_from else stated
         return stated._replace(
             raft_address=place.raft_address,
@@ -83,17 +87,17 @@ class Member(NamedTuple):
 
 
 class Members(NamedTuple):
-    """The members at one point of the log: exactly those of the configuration are in `by_id`."""
+    """The membership at one log index. `by_id` has exactly the members of the configuration."""
 
     configuration: Configuration = Configuration()
     by_id: Mapping[int, Member] = {}
     removed: tuple[tuple[int, int], ...] = ()
     """(node id, instance id) of former members, oldest first; at most `MAX_REMOVED`."""
     removed_last: int = 0
-    """How many of them the last change removed that removed anybody."""
+    """The number of members that the most recent removal removed."""
 
     def after(self, change: ConfChange, configuration: Configuration) -> "Members":
-        """The members once `change` has led to `configuration`."""
+        """Return the membership after `change`, which resulted in `configuration`."""
         known = {**self.by_id, **decode_context(change.context)}
         nowhere = Member("", "")
         by_id = {member: known.get(member, nowhere) for member in sorted(configuration.members)}
@@ -111,9 +115,9 @@ class Members(NamedTuple):
         return (member is not None and member.instance_id == instance_id) or (node_id, instance_id) in self.removed
 
     def lacks_admission(self, node_id: int, instance_id: int, after: "Members") -> bool:
-        """Return whether the change that leads to `after` first names a directory, and can't be its admission.
+        """Return whether an instance first appears in `after` through a change that can't be its admission.
 
-        These members are then another cluster's: an admission takes a free or an announced id, and makes no new voter.
+        If so, this membership belongs to another cluster: an admission uses a free or announced id and adds no voter.
         """
         if self.has_instance(node_id, instance_id) or not after.has_instance(node_id, instance_id):
             return False
@@ -122,17 +126,17 @@ class Members(NamedTuple):
         return is_taken or makes_voter
 
     def is_replica(self, node_id: int) -> bool:
-        """Return whether a member is a read replica: a learner that does not become a voter by itself."""
+        """Return whether a member is a read replica: a learner that is not promoted automatically."""
         return node_id not in self.configuration.voters and not self.by_id[node_id].promote
 
     @property
     def uncounted(self) -> list[int]:
-        """The voters of etcd that have yet to count here. No node of a swap serves while there are any."""
+        """The etcd voters that await promotion. An in-place migration serves no clients while any remain."""
         return [each for each in self._voters_to_come if self.by_id[each].is_uncounted]
 
     @property
     def has_most_voters(self) -> bool:
-        """Whether more members are voters than have yet to become ones."""
+        """Whether the voters outnumber the learners that await promotion."""
         return len(self.configuration.voters) > len(self._voters_to_come)
 
     @property
@@ -140,21 +144,21 @@ class Members(NamedTuple):
         return [each for each in sorted(self.configuration.learners) if self.by_id[each].promote]
 
     def free_id(self) -> int:
-        """Return the lowest id that no node has, or has run with."""
+        """Return the lowest node id that no member or recorded former instance has used."""
         taken = self.by_id.keys() | {node_id for node_id, instance_id in self.removed if instance_id}
         return min(set(range(1, len(taken) + 2)) - taken)
 
     def was_removed_long_ago(self, node_id: int, instance_id: int) -> bool:
-        """Whether somebody else was removed since this former member was.
+        """Return whether another member was removed after this former member.
 
-        Then a majority of those who remained without it knows that it was: a change is proposed only where the one
-        before is applied, and so whoever has the entry of the later one has, by the same write, that the earlier one is
-        committed.
+        If so, a quorum of the remaining members knows of the earlier removal. A leader proposes a change only after
+        applying the previous one, so any node that persisted the later entry also persisted the commit of the earlier
+        one.
         """
         return (node_id, instance_id) in self.removed[: len(self.removed) - self.removed_last]
 
     def encode(self) -> bytes:
-        """The record that is kept with the applied index."""
+        """Encode the record that is stored with the applied index."""
         configuration = self.configuration
         record = {
             "version": MEMBERS_VERSION,
@@ -171,7 +175,7 @@ class Members(NamedTuple):
 
     @classmethod
     def decode(cls, record: bytes) -> Self:
-        """The members in a record; none in an empty one. Raises `Corruption` if it can't be read."""
+        """Decode a membership record. An empty record has no members. Raises `Corruption` if it is invalid."""
         if not record:
             return cls()
         try:
@@ -193,12 +197,12 @@ class Members(NamedTuple):
 
 
 def encode_context(members: Mapping[int, Member]) -> bytes:
-    """Return the context of a membership change: the nodes that it adds."""
+    """Encode the context of a membership change: the member records that it adds or updates."""
     return json.dumps(_encode_members(members)).encode()
 
 
 def decode_context(context: bytes) -> dict[int, Member]:
-    """The members in a change's context; none in an empty one. Raises `Corruption` if it can't be read."""
+    """Decode the member records in a change's context, if any. Raises `Corruption` if it is invalid."""
     if not context:
         return {}
     try:

@@ -1,6 +1,6 @@
-"""The members of the cluster as of what one node has applied, and what the node does when they change.
+"""The membership at a node's applied index, and the node's handling of membership changes.
 
-`meteora.node.cluster.changes` proposes changes; `meteora.node.cluster.members` has the records.
+`meteora.node.cluster.changes` proposes changes, and `meteora.node.cluster.members` defines the records.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ _log = get_logger("node")
 
 
 class Membership:
-    """The membership as one node has applied it. Times are the event loop's, in seconds."""
+    """The membership at one node's applied index. Times are event loop times in seconds."""
 
     def __init__(
         self,
@@ -36,7 +36,6 @@ class Membership:
         removal: OwnRemoval,
         events: RecentEvents,
     ) -> None:
-        """`instance_id` is that of this node's data directory, and `removal` that of this node."""
         self._raw = raw
         self._node_id = node_id
         self._instance_id = instance_id
@@ -45,11 +44,11 @@ class Membership:
         self._addresses = PeerAddresses(node_id, members)
         self._transport: Transport
         self._run_ids: dict[int, int] = {}
-        """The process to which this node's last stream to each member has led."""
+        """For each peer, the run id of the process that last accepted this node's stream."""
         self.members = members
-        """A new object after each change."""
+        """The current membership. Each change replaces the object."""
         self.changed_at_index = max(applied_index, 1)
-        """The index of the last change, or a later one."""
+        """An upper bound on the index of the last membership change."""
         self._raw.set_stranger(is_stranger=self.is_stranger)
 
     def start(self, transport: Transport) -> None:
@@ -63,15 +62,15 @@ class Membership:
         self._transport.set_peers(self._addresses.by_peer())
 
     def after(self, entry: Entry) -> Members:
-        """Have the core apply the membership change in `entry`. Return the members that it leads to.
+        """Apply the membership change in `entry` to the core, and return the resulting membership.
 
-        Raises `Corruption` if the entry shows that this node's state is another cluster's.
+        Raises `Corruption` if the entry shows that this node's state belongs to another cluster.
         """
         try:
             change = decode_conf_change(entry.data)
             after = self.members.after(change, self._raw.apply_conf_change(change))
         except InvalidConfChange as error:
-            # The same on every replica: the entry counts as applied, and changes nothing.
+            # Every replica treats the entry as a no-op.
             _log.warning("ignoring an invalid membership change", index=entry.index, cause=str(error))
             return self.members
         if self.members.lacks_admission(self._node_id, self._instance_id, after):
@@ -79,7 +78,7 @@ class Membership:
         return after
 
     def switch_to(self, members: Members, index: int) -> None:
-        """Go on with `members`, which are stored and took effect at `index`."""
+        """Switch to `members`, which is already stored and took effect at `index`."""
         if members is self.members:
             return
         self.changed_at_index = index
@@ -87,33 +86,33 @@ class Membership:
         was_admitted = self.is_admitted
         before, self.members = self.members.by_id.get(self._node_id), members
         if self._is_own(before) or self._is_own(members.by_id.get(self._node_id)):
-            # A newcomer that catches up passes older changes, which are no news.
+            # A joining node does not log the old changes that it replays.
             now = configuration_text(members.configuration)
             _log.info("the membership changed", index=index, members=now)
             self._events.note(f"the membership changed: {in_words(members.configuration)}")
         self._raw.set_stranger(is_stranger=self.is_stranger)
         self._connect()
-        # A newcomer that catches up may pass the removal of an earlier node with its id, or of an announcement.
+        # A joining node may replay the removal of an earlier instance or announcement with its id.
         if was_admitted and self._node_id not in members.by_id:
             _log.info("this node was removed from the cluster: waiting for a quorum to apply the removal")
             self._removal.apply()
 
     @property
     def is_admitted(self) -> bool:
-        """Whether the record under this node's id names this directory. An announcement may be an earlier node's."""
+        """Whether the record for this node id has this instance id. An announcement may be for an earlier node."""
         member = self.members.by_id.get(self._node_id)
         return member is not None and member.instance_id == self._instance_id
 
     @property
     def is_stranger(self) -> bool:
-        """Whether the entry that admits this data directory is still to be applied here."""
+        """Whether this node has not yet applied the entry that admits its data directory."""
         was_removed = (self._node_id, self._instance_id) in self.members.removed
         return not was_removed and not self._is_own(self.members.by_id.get(self._node_id))
 
     def _is_own(self, member: Member | None) -> bool:
-        """Return whether the record under this node's id is about this data directory.
+        """Return whether the record for this node id refers to this data directory.
 
-        An absent member's record is not: another directory may have taken that place, and voted, before this one.
+        An absent member's record does not: another instance may have filled that placeholder and voted before this one.
         """
         return member is not None and member.instance_id in (0, self._instance_id) and not member.is_absent
 
@@ -125,14 +124,14 @@ class Membership:
         return Refusal.REMOVED_LONG_AGO if is_long_ago else Refusal.REMOVED_SENDER
 
     def note_run(self, peer: int, run_id: int) -> None:
-        """Note the process that has accepted this node's stream to a peer."""
+        """Record the run id of the peer process that accepted this node's stream."""
         known = self._run_ids | {peer: run_id}
         self._run_ids = {each: run for each, run in known.items() if each == peer or each in self.members.by_id}
 
     def has_other_process(self, peer: int, instance_id: int, run_id: int) -> bool:
-        """Return whether this node is connected to a member, and not to the process `run_id` that claims to be it.
+        """Return whether this node is connected to the same instance under a different run id.
 
-        Earlier releases have the run id 0.
+        Earlier releases have run id 0, which never conflicts.
         """
         if not run_id or self._run_ids.get(peer, 0) in (0, run_id):
             return False
@@ -141,21 +140,21 @@ class Membership:
 
     @property
     def peer_addresses(self) -> Mapping[int, str]:
-        """The Raft addresses at which this node reaches the others, by node id."""
+        """The Raft addresses that this node uses for its peers, by node id."""
         return self._addresses.by_peer()
 
     @property
     def replaced_addresses(self) -> Mapping[int, str]:
-        """Addresses that members stated before the record gave others: see `PeerAddresses`."""
+        """Advertised addresses that the membership record has overridden. See `PeerAddresses`."""
         return self._addresses.replaced
 
     def note_address(self, sender: int, instance_id: int, raft_address: str) -> None:
-        """Connect to a peer at the address that it has stated itself, or where it was found."""
+        """Connect to a peer at its advertised or discovered address."""
         self._addresses.stated(sender, instance_id, raft_address)
         self._connect()
 
     def check(self, now: float) -> None:
-        """Disconnect from removed members in time, and find out which members know of this node's own removal."""
+        """Disconnect from removed members when due, and probe which peers have applied this node's removal."""
         if self._addresses.end_farewell(now):
             self._connect()
         if self._removal.is_check_due(now):
@@ -165,7 +164,7 @@ class Membership:
 
 
 def in_words(configuration: Configuration) -> str:
-    """Return who votes, and who is a learner, for people."""
+    """Return a human-readable description of the voters and learners."""
     learners = f", {_nodes(configuration.learners)} can't" if configuration.learners else ""
     return f"{_nodes(configuration.all_voters)} can vote{learners}"
 

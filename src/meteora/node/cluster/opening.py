@@ -1,10 +1,10 @@
-"""A new member is closed to clients until it has caught up.
+"""The gate that keeps a new member closed to clients until it has caught up.
 
-It applies the log from the start, and so passes states that are long over: keys without the users that protect them,
-old passwords, former members. It opens once it has applied a read index that a leader gave it after its start.
+A new member replays the log and passes through outdated states: keys without access control, old passwords, former
+members. It opens once it has applied a read index obtained after its start.
 
-Rule: the data directory knows of the opening before any client does. So a restart neither opens nor closes a member.
-Only an upgrade can close one again, if the earlier release crashed before it had flushed the member's admission.
+The opening is persisted in the data directory before any client is served, so a restart neither opens nor closes a
+member. Only an upgrade can close a member again, if the earlier release crashed before flushing the member's admission.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ _log = get_logger("node")
 
 
 class Opening:
-    """The opening of one node. Deadlines are in the event loop's time, in seconds."""
+    """The gate that opens one node to clients. Deadlines are event loop times in seconds."""
 
     def __init__(
         self,
@@ -28,9 +28,10 @@ class Opening:
         note_caught_up: Callable[[], Awaitable[bool]] | None,
         is_swapping: Callable[[], bool],
     ) -> None:
-        """`catch_up` is `Node.catch_up`. Only a new member has `note_caught_up`, which is False if the node stops.
+        """Start closed if `note_caught_up` is given, which is only the case for a new member.
 
-        `is_swapping` is true until the absent voters of a swap count. An empty directory can join before that.
+        `note_caught_up` returns False if the node stops. `catch_up` is `Node.catch_up`. `is_swapping` returns True
+        until all etcd voters of an in-place migration are promoted. An empty directory can join before that.
         """
         self.is_open = note_caught_up is None
         """Whether the node serves clients. An open node never closes."""
@@ -40,7 +41,7 @@ class Opening:
         self._note_caught_up = note_caught_up
 
     def start(self) -> None:
-        """Open a closed node once it has caught up, and `note_caught_up` has stored that."""
+        """Open a closed node in the background, once it has caught up and `note_caught_up` has persisted that."""
         if self._note_caught_up is not None:
             _log.info("closed to clients until it has caught up")
             self._lifecycle.own(self._open(self._note_caught_up))
@@ -54,10 +55,14 @@ class Opening:
             _log.info("caught up and open to clients")
 
     async def catch_up(self) -> bool:
-        """Apply all that was acknowledged before the call, however long that takes. Return False if the node stops."""
+        """Wait, without a timeout, until all previously acknowledged writes are applied.
+
+        Return False if the node stops first.
+        """
         while not self._lifecycle.is_over:
             try:
-                # After a deadline, the next read would get a later index, which a busy cluster may keep out of reach.
+                # No deadline: each retry would get a later read index, which the node might never reach in a busy
+                # cluster.
                 await self._catch_up(math.inf)
             except (NotApplied, Overloaded):
                 await self._lifecycle.next_tick()

@@ -1,14 +1,14 @@
-"""The promises of the members, by which a node finds out that its data directory is an old copy.
+"""Tracking of members' promises, which lets a node detect that its data directory is an old copy.
 
-Raft counts on each member to keep its term, its vote, and the entries that it has acknowledged. An older copy of a
-directory has forgotten some of them, and can't know that by itself. So each node remembers the promises of its peers:
+Raft relies on each member to keep its promises: its term, its vote, and the entries that it has acknowledged. An old
+copy of a directory has lost some of them and can't detect that locally. So each node records its peers' promises:
 
-- All members report their own promises at each tick at which those have grown.
-- A leader also knows each acknowledgement.
+- Every member reports its own promises on each tick at which they have advanced.
+- A leader also sees every acknowledgement.
 
-A node tells a peer its promises when that peer opens a stream, and the peer sends nothing before it has compared them
-with its disk. Promises only grow, and they are made after the fsync. So a whole directory passes every comparison, also
-with a record that is old or arrives late.
+When a peer opens a stream, the node returns that peer's promises. The peer checks them against its disk before it sends
+anything. Promises are monotonic and made only after fsync, so an intact directory passes every check, even against a
+stale or delayed record.
 """
 
 from collections.abc import Callable
@@ -28,13 +28,13 @@ REPEAT_SECONDS: Final = 1.0
 
 
 def merged(one: Promises, other: Promises) -> Promises:
-    """Return all that two records of one member say."""
+    """Merge two records of one member's promises, keeping the highest values."""
     term, accepted_index = max((one.term, one.accepted_index), (other.term, other.accepted_index))
     return Promises(term, max(one.committed_index, other.committed_index), accepted_index)
 
 
 class PromiseRecord:
-    """The promises of one node and of its peers. Times are the event loop's, in seconds."""
+    """The promises of one node and its peers. Times are event loop times in seconds."""
 
     def __init__(
         self, settings: NodeSettings, raw: RawNode, log: RaftLog, state_machine: StateMachine, membership: Membership
@@ -47,7 +47,7 @@ class PromiseRecord:
         self._known = dict(settings.known_promises)
         self._reported, self._repeat_at = Promises(), 0.0
         self._first_position: tuple[int, int] | None = raw.term, raw.last_index
-        """The term and the last index at the start, for as long as this run has promised nothing."""
+        """The term and last index at startup; None once this run can make promises."""
 
     # The peers' promises
 
@@ -59,11 +59,11 @@ class PromiseRecord:
         return dict(self._known)
 
     def of(self, instance_id: int) -> Promises:
-        """Return the promises of a data directory, as far as this node knows them."""
+        """Return the known promises of an instance."""
         return self.by_instance().get(instance_id, Promises())
 
     def note(self, peer: int, instance_id: int, promises: Promises) -> None:
-        """Remember promises of a peer, if that is a member."""
+        """Record a peer's promises if that instance is a member."""
         member = self._membership.members.by_id.get(peer)
         if instance_id and member is not None and member.instance_id == instance_id:
             self._known[instance_id] = merged(self._known.get(instance_id, promises), promises)
@@ -80,7 +80,7 @@ class PromiseRecord:
     # The node's own promises
 
     def check(self, now: float, report: Callable[[Promises], None]) -> None:
-        """Note the acknowledgements that this leader has got, and report the node's own promises if that is due."""
+        """Record followers' acknowledgements if this node is the leader, and report its promises when due."""
         self._note_acknowledgements()
         # Only durable entries are applied.
         own = Promises(self._log.hard_state.term, self._state_machine.applied_index)
@@ -89,7 +89,7 @@ class PromiseRecord:
             report(own)
 
     def ensure_kept(self, peer: int, promises: Promises) -> None:
-        """Raise `DirectoryDamaged` unless this node's disk has what a peer knows it to have promised."""
+        """Raise `DirectoryDamaged` if this node's term or log is behind the promises that a peer recorded."""
         term, last_index = self._first_position or (self._raw.term, self._raw.last_index)
         if last_index < promises.committed_index or (term, last_index) < (promises.term, promises.accepted_index):
             index = max(promises.committed_index, promises.accepted_index)
@@ -102,11 +102,14 @@ class PromiseRecord:
             )
 
     def note_welcome(self) -> None:
-        """Note that this run can make promises. Until then, the terms and entries that it gets would hide a gap."""
+        """Record that this run can now make promises.
+
+        Until then, checks use the position at startup, because newly received terms and entries would hide a gap.
+        """
         self._first_position = None
 
     def reject_heartbeat(self, heartbeat: Message) -> None:
-        """Take a heartbeat that commits beyond this log: the leader has an acknowledgement of these entries.
+        """Handle a heartbeat whose commit index is past the end of the log: acknowledged entries are missing.
 
         Raises `DirectoryDamaged`, unless the heartbeat may be for an earlier node with this id.
         """

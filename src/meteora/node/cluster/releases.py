@@ -1,7 +1,7 @@
-"""The releases that the members run, as they say when they open their streams, and the feature level that follows.
+"""The releases that members report when they open their streams, and the resulting feature level.
 
-Rule: a member supports a level if it has said so itself, in this run of this node, under the instance id that the
-membership records. Nothing is known of any other member, and so nothing new begins.
+A member supports a level only if it has reported so itself, during this run of this node, with the instance id in the
+membership record. The level is not raised while any member's release is unknown.
 """
 
 import asyncio
@@ -20,13 +20,13 @@ from meteora.state.command import encode_batch, raise_level
 from meteora.state.machine import StateMachine
 
 MAX_UNKNOWN: Final = 64
-"""Nodes that have said what they run and are no members here yet. With more, the node forgets all of those."""
+"""Maximum non-members whose release is tracked. Beyond this limit, the node drops all of them."""
 
 _log = get_logger("node")
 
 
 class Releases:
-    """The releases of the members, as far as one node knows them."""
+    """The members' releases, as reported to one node."""
 
     def __init__(self, node_id: int, instance_id: int, own: Release) -> None:
         self._node_id = node_id
@@ -35,7 +35,7 @@ class Releases:
         """The term and the level of this node's last proposal."""
 
     def note(self, sender: int, instance_id: int, release: Release, members: Members) -> None:
-        """Note what a node has said when it opened its stream."""
+        """Record the release that a node reported when it opened its stream."""
         known = members.by_id.keys() | {self._node_id}
         if len(self._known) >= len(known) + MAX_UNKNOWN:
             self._known = {each: said for each, said in self._known.items() if each in known}
@@ -50,7 +50,7 @@ class Releases:
         return min(0 if release is None else release.level for release in releases)
 
     def note_proposal(self, term: int, level: int) -> None:
-        """Note that this node, as the leader of a term, has proposed a level."""
+        """Record that this node proposed `level` as the leader of `term`."""
         self._proposed = (term, level)
 
     def proposed_in(self, term: int) -> int:
@@ -58,7 +58,7 @@ class Releases:
         return self._proposed[1] if self._proposed[0] == term else 0
 
     def older_than(self, level: int, members: Members) -> str:
-        """Name the members that are not known to support a level, for users; empty if there are none."""
+        """Describe the members that are not known to support `level`. Return "" if there are none."""
         older = []
         for node_id, member in sorted(members.by_id.items()):
             release = self._of(node_id, member.instance_id)
@@ -71,12 +71,12 @@ class Releases:
     def _of(self, node_id: int, instance_id: int) -> Release | None:
         """Return the release of a member; None if it is not known."""
         known = self._known.get(node_id)
-        # The record of a member that has yet to join has no instance id, so any node might be that member.
+        # A member that has not joined has no recorded instance id, so no report can be attributed to it.
         return known[1] if known is not None and known[0] == instance_id else None
 
 
 class FeatureLevel:
-    """The feature level of the cluster (see `meteora.features`), as one node knows it."""
+    """One node's view of the cluster's feature level (see `meteora.features`)."""
 
     def __init__(
         self, raw: RawNode, state_machine: StateMachine, membership: Membership, releases: Releases, own: Release
@@ -88,7 +88,7 @@ class FeatureLevel:
         self._own = own
         self._noted = state_machine.level
         self.raised = asyncio.Event()
-        """Set when the level has risen. Its only user clears it."""
+        """Set when the level increases. Its single consumer clears it."""
 
     @property
     def current(self) -> int:
@@ -102,12 +102,12 @@ class FeatureLevel:
 
     @property
     def to_come(self) -> int:
-        """The level that a newcomer has to support: it counts what this leader has proposed, too."""
+        """The level that a joining node must support, including a level that this leader has only proposed."""
         return max(self.current, self._releases.proposed_in(self._raw.term))
 
     @property
     def older_members(self) -> str:
-        """The members that keep the level below what this node supports, in words; empty if there are none."""
+        """A description of the members that keep the level below `supported`; empty if there are none."""
         return self._releases.older_than(self._own.level, self._membership.members)
 
     def ensure(self, level: int) -> None:
@@ -119,13 +119,13 @@ class FeatureLevel:
             )
 
     def note_applied(self) -> None:
-        """Report a higher level, after entries were applied or a snapshot was installed."""
+        """Set `raised` if applied entries or an installed snapshot have increased the level."""
         if self._state_machine.level > self._noted:
             self._noted = self._state_machine.level
             self.raised.set()
 
     def propose_next(self) -> None:
-        """Raise the level, if this node leads, to what all members support."""
+        """Propose the highest level that all members support, if this node is the leader."""
         if not self._raw.leads or self._own.level <= self.to_come:
             return
         level = self._releases.common_level(self._membership.members, self._raw.heard)

@@ -1,1 +1,1 @@
-"""The disk of a node: its start, snapshots, history and space."""
+"""A node's disk management: startup recovery, snapshots, history and disk space."""

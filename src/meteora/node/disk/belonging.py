@@ -1,16 +1,17 @@
-"""Whether a state belongs to the log beside it.
+"""Checks that the state and the log in a data directory belong together.
 
-Each file of a state can be intact while the state is that of another cluster: people copy `kv/`, and restore parts of a
-directory. Index and term tell little, because all clusters count from 1. Instance ids are random, and a state has
-those of its members. So a state that names this directory's instance is of its history.
+A state can be intact and still come from another cluster, because operators copy `kv/` or restore parts of a directory.
+Index and term prove little, since all clusters count from 1. But instance ids are random, and a state records those of
+its members. So a state that contains this directory's instance id belongs to it.
 
-Only a new member has a state that does not. It flushes a state that names it before it opens, and notes that in its
-directory. A start that finds such a state notes it, too. From then on, each state beside a cut log must name it.
-Until then, log and state alone may not tell, and the peers decide (`meteora.server.start.confirmation`).
+Only a new member's state lacks its own instance id. Before it opens, the member flushes a state with the id and writes
+a marker to its directory. Startup also writes the marker if it finds such a state. From then on, any state next to a
+compacted log must contain the id. Before that, local data may be inconclusive, and the peers decide
+(`meteora.server.start.confirmation`).
 
-Earlier releases write no such note, and their crash can leave an open member's admission in the log alone. Releases up
-to 0.4.0 also mark no new member, and write no `promises`. A start makes that file, and first marks the member as new if
-its state does not name it.
+Earlier releases write no such marker, and after a crash an open member's admission may be only in the log. Releases up
+to 0.4.0 also neither mark new members nor write `promises`. Startup creates that file, after marking the member as new
+if its state lacks its instance id.
 """
 
 from collections.abc import Iterable
@@ -35,7 +36,7 @@ FOREIGN: Final = "this state does not belong to the log beside it: it has the me
 
 
 def ensure_own_state(directory: DataDirectory, log: RaftLog, state_machine: StateMachine) -> None:
-    """Raise `Corruption` unless the state is one that the log leads to. Blocks."""
+    """Raise `Corruption` if the state does not belong to the log. Blocks."""
     path, index, term = state_machine.database.path, state_machine.applied_index, state_machine.applied_term
     if index and log.term(index) != term:
         raise Corruption(
@@ -54,8 +55,8 @@ def ensure_own_state(directory: DataDirectory, log: RaftLog, state_machine: Stat
 def note_unconfirmed_members(directory: DataDirectory, log: RaftLog, stored: bytes) -> None:
     """Keep the member closed if only its peers can confirm the state. Blocks. Raises `DataDirectoryError`.
 
-    `stored` is the record of the members on disk. Call this before the replay, which adds true members to any state.
-    For the same reason, the witnesses of an earlier start stay.
+    `stored` is the membership record on disk. Call this before the replay, which adds genuine members even to a foreign
+    state. For the same reason, unconfirmed members from an earlier start are kept.
     """
     assert directory.identity is not None
     members = Members.decode(stored)
@@ -66,21 +67,24 @@ def note_unconfirmed_members(directory: DataDirectory, log: RaftLog, stored: byt
 
 
 def mark_directory(directory: DataDirectory, stored: bytes, replayed: bytes) -> None:
-    """Note whether the member is new, so that later starts need not guess. Blocks. Raises `DataDirectoryError`.
+    """Persist whether the member is new, for later starts. Blocks. Raises `DataDirectoryError`.
 
-    `stored` is the record of the members on disk, and `replayed` the one after the replay of the log.
+    `stored` is the membership record on disk, and `replayed` is the record after the log replay.
     """
     assert directory.identity is not None
     if _has_instance(Members.decode(stored), directory.identity):
         directory.note_identity_in_state()
     elif not (directory.is_catching_up or _has_instance(Members.decode(replayed), directory.identity)):
         directory.begin_catch_up()
-    with suppress(OSError):  # A node starts on a full disk, too.
+    with suppress(OSError):  # A full disk must not prevent startup.
         create_promises(directory.path)
 
 
 def end_catch_up(directory: DataDirectory, members: Members) -> None:
-    """Note that a new member has caught up. Blocks. Raises `Corruption` if the flushed `members` still lack it."""
+    """Persist that a new member has caught up. Blocks.
+
+    Raises `Corruption` if the flushed `members` still lack its instance id.
+    """
     directory.end_catch_up()  # First, so that `verify` and the next start refuse a foreign state, too.
     assert directory.identity is not None
     if not _has_instance(members, directory.identity):
@@ -98,10 +102,10 @@ def is_foreign(
     root: Path,
     vote: int = 0,
 ) -> bool:
-    """Return whether a state with these members is of another history than a log, which begins at `first_index`.
+    """Return whether a state with `members` is from a different history than the log.
 
-    The log's `entries` are read only if the state does not name the instance of the directory, which is at `root`.
-    `vote` is the log's.
+    The log starts at `first_index`, and `vote` is from its hard state. `entries` is read only if the state lacks the
+    instance id of the data directory at `root`.
     """
     if _has_instance(members, identity):
         return False
@@ -110,7 +114,7 @@ def is_foreign(
         return _instances(members_after(applied, Members())) != _instances(members)
     if was_identity_in_state(root, identity):
         return True
-    if identity.recovering:  # A recovery draws a new instance id first.
+    if identity.recovering:  # Recovery generates a new instance id first.
         return False
     has_entries, before = False, members
     for entry in entries:
@@ -122,10 +126,10 @@ def is_foreign(
             before = after
     if is_catching_up(root):  # A new member's admission may be beyond the end of its log.
         return False
-    # An unmarked member may be new, unless it is a founder or has campaigned.
+    # An unmarked member of an old release may be new, unless it bootstrapped or has campaigned.
     if (root / PROMISES).exists() or identity.founder or vote == identity.node_id:
         return True
-    # Its state then came from another node: by a snapshot, which names that node, or by entries.
+    # A new member gets its state from another node: through entries, or a snapshot that lists that node.
     return not (members.by_id.keys() - {identity.node_id} or has_entries)
 
 

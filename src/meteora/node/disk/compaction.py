@@ -1,8 +1,8 @@
-"""How much of the log a node keeps: it cuts off what the state has on disk, except what followers may still need.
+"""Raft log compaction: drops entries that the flushed state covers, unless followers may need them.
 
-The log keeps the last `catchup_entries`, but no more than was applied since the last `KEPT_FLUSHES` flushes of the
-state. It also keeps all entries after a snapshot that is being made or sent, or is kept. A node that is short of
-disk space keeps none for followers that are down, if it has space for a snapshot.
+The log keeps the last `catchup_entries`, but reaches back at most `KEPT_FLUSHES` state flushes. It also keeps all
+entries after a snapshot that is being created, sent or cached. A node that is low on disk space keeps no entries for
+followers that are down, provided that it has space for a snapshot.
 """
 
 import asyncio
@@ -15,15 +15,16 @@ from meteora.state.database import StateDatabase
 from meteora.storage.raft_log import RaftLog
 
 KEPT_FLUSHES: Final = 8
-"""Flushes of the state that bound the log, because entries can be large. Half of `REPLAY_BOUND_BYTES` lies between two
-flushes, so the log keeps about 256 MiB."""
+"""Maximum state flushes that the log spans, because entries can be large. Flushes are half of `REPLAY_BOUND_BYTES`
+apart, so the log keeps about 256 MiB.
+"""
 
 LOG_BYTES_PER_FLUSH: Final = 64 * 1024 * 1024
-"""A flush is due after so much was written to the log, too: a write takes 4 KiB there, however short it is."""
+"""Bytes written to the log that also trigger a state flush. Even the smallest log write uses 4 KiB."""
 
 
 class Compaction:
-    """Flushes the state of one node, cuts its log, and removes its old snapshots."""
+    """The background task that flushes the state, compacts the log and removes unused snapshots."""
 
     def __init__(
         self,
@@ -45,22 +46,22 @@ class Compaction:
         self._is_under_way = False
 
     def begin(self, unneeded_index: int = 0) -> None:
-        """Do all that is due, beside the event loop, unless that is under way.
+        """Start the background task unless it is already running.
 
-        The log keeps no entries up to `unneeded_index` for followers.
+        Followers don't need the entries up to `unneeded_index`.
         """
         if not self._is_under_way:
             self._is_under_way = True
             self._lifecycle.own(self._run(unneeded_index))
 
     async def _run(self, unneeded_index: int) -> None:
-        """Raises `DiskFull` or `DiskFailure`: the node must stop."""
+        """Flush and compact if due. Raises `DiskFull` or `DiskFailure`, which stops the node."""
         if self._database.needs_flush() or self._log.written_bytes >= self._next_flush_bytes:
             self._next_flush_bytes = self._log.written_bytes + LOG_BYTES_PER_FLUSH
             await self._database.flush()
             self._flushed_indexes.append(self._database.flushed_index)
         index = self._cut_index(unneeded_index)
-        # The cut costs an fsync, but comes no oftener than a flush, or the end of a snapshot.
+        # Compaction costs an fsync, but is only needed about once per flush or released snapshot.
         if index >= self._log.first_index():
             await self._log.compact(index)
         await self._outgoing.drop_unused(asyncio.get_running_loop().time())

@@ -1,15 +1,15 @@
-"""Disk space: the quota of the state, and the space that has to stay free on the disk.
+"""Disk space alarms: the storage quota and the minimum free space.
 
-Each member measures its own disk once a second, and tells the others. While a voter is short of disk space, all members
-refuse puts; everything else goes on.
+Each member measures its disk once a second and reports the result to its peers. While a voter is low on space, all
+members reject puts. Reads and deletes continue.
 
 Rules:
 
-- The node that a client asks decides about a put, before it proposes it. All replicas apply all that is in the log,
-  whatever space they have, so that they can't diverge.
-- An alarm ends by itself. It ends at somewhat more space than it began at, so that it doesn't come and go.
-- A disk that does not report its free space counts as unchanged: a write to it will show whether it has failed.
-- The report of a member is forgotten after `FORGOTTEN_SECONDS`: a member that is down needs no space.
+- The node that receives a put accepts or rejects it before proposing it. Replicas apply every committed entry
+  regardless of space, so they can't diverge.
+- A measured alarm clears automatically, with hysteresis to prevent flapping.
+- If free space can't be measured, the last value stays in effect. The next write shows whether the disk has failed.
+- A member's report expires after `FORGOTTEN_SECONDS`, because a member that is down needs no space.
 """
 
 import asyncio
@@ -27,29 +27,30 @@ from meteora.storage.disk_space import DiskSpace
 from meteora.transport.interface import DiskUsage
 
 CHECK_SECONDS: Final = 1.0
-"""Seconds between two measurements. A node writes less in that time than has to stay free."""
+"""Seconds between measurements. A node writes less than the minimum free space in this time."""
 
 FORGOTTEN_SECONDS: Final = 10.0
-"""Seconds after which a member's last report is forgotten: some reports may get lost."""
+"""Seconds after which a member's last report expires. This tolerates several lost reports."""
 
 QUOTA_CLEARED_AT: Final = 0.95
-"""Share of the quota at which its alarm ends."""
+"""Fraction of the quota at which the quota alarm clears."""
 
 DISK_CLEARED_AT: Final = 1.25
-"""Free space at which the disk's alarm ends, as a multiple of the space that has to stay free."""
+"""Multiple of the minimum free space at which the disk alarm clears."""
 
 LEAST_FREE_BYTES: Final = 256 << 20
 MOST_FREE_BYTES: Final = 1 << 30
-"""Bounds of the space that has to stay free by default, which is a twentieth of the disk. A node writes some 200 MiB at
-once without new requests: accepted writes, a flush, the merging of tables. More than the upper bound is of no use to
-it."""
+"""Bounds of the default minimum free space, which is 5% of the disk. Even without new requests, a node can write about
+200 MiB for accepted writes, a flush and RocksDB compaction. It never needs more than the upper bound.
+"""
 
 SMALL_DISK_SHARE: Final = 4
 """On a disk of less than four times the lower bound, a quarter of the disk has to stay free."""
 
 RESERVE_BYTES: Final = 256 << 20
-"""Bytes beyond the quota for writes that serve to free space, such as the claim of a job. It exceeds a second's writes,
-by which a store can pass its quota. On a disk, such writes get half of the space that has to stay free."""
+"""Bytes above the quota for writes that help to free space, such as claiming a job. This exceeds one second of writes,
+by which a store can overshoot its quota. Such writes may also use half of the minimum free space.
+"""
 
 _RAISED: Final = "a client has raised an alarm through etcd's API: clear it with etcdctl alarm disarm"
 
@@ -57,16 +58,16 @@ _log = get_logger("node")
 
 
 class Shortage(StrEnum):
-    """The kind of space that is short."""
+    """The cause of a space alarm."""
 
     QUOTA = "quota"
     DISK_SPACE = "disk space"
     RAISED = "raised"
-    """Space is there, and a program has raised the alarm of its own accord."""
+    """A client raised the alarm through the API, regardless of actual space."""
 
 
 class Alarm(NamedTuple):
-    """A voter that is short of disk space."""
+    """A space alarm for one member."""
 
     node_id: int
     shortage: Shortage
@@ -75,35 +76,35 @@ class Alarm(NamedTuple):
 
 
 class SpaceMonitor:
-    """The disk space of one member as it was measured, and that of the others as they report it."""
+    """This node's measured disk usage and its peers' reported usage."""
 
     def __init__(self, node_id: int, quota_bytes: int, min_free_bytes: int | None) -> None:
-        """0 stands for no bound. `min_free_bytes` is None if it depends on the disk."""
+        """Set the limits. 0 disables a limit, and `min_free_bytes=None` derives it from the disk size."""
         self._node_id = node_id
         self._min_free_bytes = min_free_bytes
         self.own = DiskUsage(quota_bytes=quota_bytes, min_free_bytes=min_free_bytes or 0)
         self.alarms: tuple[Alarm, ...] = ()
-        """The voters that are short of space: puts are refused while there are any."""
+        """The active space alarms. Puts are rejected while there are any."""
         self._others: dict[int, tuple[float, DiskUsage]] = {}
         """By member: the time of its last report, and the report."""
         self._due_at = 0.0
         self._is_disk_silent = False
-        """Whether the disk has failed to report its free space lately."""
+        """Whether the last attempt to measure free space failed."""
 
     @property
     def is_disk_bounded(self) -> bool:
-        """Whether space on the disk has to stay free."""
+        """Whether a minimum free space is enforced."""
         return self._min_free_bytes != 0
 
     def is_due(self, now: float) -> bool:
-        """Return whether it is time to measure. If so, the next time is `CHECK_SECONDS` later. `now` in seconds."""
+        """Return whether a measurement is due, and if so schedule the next one. `now` is in seconds."""
         if now < self._due_at or not (self.own.quota_bytes or self.is_disk_bounded):
             return False
         self._due_at = now + CHECK_SECONDS
         return True
 
     def measured(self, stored_bytes: int, space: DiskSpace | None) -> None:
-        """Note a measurement. Without `space`, the disk counts as unchanged."""
+        """Record a measurement. If `space` is None, keep the previous free space."""
         own = self.own._replace(stored_bytes=stored_bytes)
         if own.quota_bytes:
             bound = own.quota_bytes * (QUOTA_CLEARED_AT if own.is_over_quota else 1)
@@ -116,7 +117,7 @@ class SpaceMonitor:
         self.own = own
 
     def note_no_report(self, cause: str) -> None:
-        """Log that the disk does not report its free space, once until it does again."""
+        """Log a failure to measure free space, once until a measurement succeeds."""
         if not self._is_disk_silent:
             self._is_disk_silent = True
             _log.warning("can't measure free disk space: --min-free-bytes is not enforced", cause=cause)
@@ -128,7 +129,7 @@ class SpaceMonitor:
 
     @property
     def is_short(self) -> bool:
-        """Whether this node is short of disk space."""
+        """Whether this node is over its quota or low on disk space."""
         return self.own.is_over_quota or self.own.is_disk_low
 
     @property
@@ -142,11 +143,11 @@ class SpaceMonitor:
         return self.own.free_bytes if self.own.free_bytes or self.own.is_disk_low else math.inf
 
     def spare_bytes(self) -> float:
-        """Return the free bytes beyond those that have to stay free; none while this node is short of space."""
+        """Return the free bytes above the required minimum, or 0 while this node is short of space."""
         return 0 if self.is_short else self.free_bytes - self.own.min_free_bytes
 
     def fullest_disk(self) -> tuple[int, int] | None:
-        """Return the least free bytes of a member that could not store its state twice more, and that member."""
+        """Return (free bytes, node id) of the fullest disk with less free than twice its state size, or None."""
         usages = {member: usage for member, (_, usage) in self._others.items()} | {self._node_id: self.own}
         tight = (
             (each.free_bytes, member) for member, each in usages.items() if 0 < each.free_bytes < 2 * each.stored_bytes
@@ -154,13 +155,13 @@ class SpaceMonitor:
         return min(tight, default=None)
 
     def heard(self, member: int, usage: DiskUsage, now: float) -> None:
-        """Note the report of a member."""
+        """Record a member's disk usage report."""
         self._others[member] = (now, usage)
 
     def update_alarms(self, voters: AbstractSet[int], now: float, raised: AbstractSet[int] = frozenset()) -> bool:
-        """Find the voters that are short of space. Return whether that has changed.
+        """Recompute the alarms and return whether they changed.
 
-        `raised`: the members for which programs have raised an alarm.
+        `raised` has the members for which clients have raised an alarm.
         """
         self._others = {
             member: report
@@ -197,7 +198,7 @@ class SpaceMonitor:
 
     @property
     def has_reserve(self) -> bool:
-        """Whether all voters have space for writes that serve to free space. A program's alarm leaves none."""
+        """Whether all voters have reserve left for writes that free space. False during a client-raised alarm."""
         for node_id, shortage, _ in self.alarms:
             if shortage is Shortage.RAISED:
                 return False
@@ -214,7 +215,7 @@ class SpaceMonitor:
 
 
 class SpaceUpkeep:
-    """Measures the disk space of one node, one measurement at a time, and tells the others."""
+    """The background task that measures this node's disk usage and reports it to the peers."""
 
     def __init__(
         self,
@@ -223,7 +224,7 @@ class SpaceUpkeep:
         lifecycle: Lifecycle,
         measure_disk: Callable[[], DiskSpace] | None,
     ) -> None:
-        """`measure_disk` runs on a thread; None: the disk is not measured."""
+        """Use `measure_disk`, which runs on a thread, to measure free space. None disables that."""
         self._monitor = monitor
         self._database = database
         database.spare_bytes = monitor.spare_bytes
@@ -233,16 +234,16 @@ class SpaceUpkeep:
 
     @property
     def usage(self) -> DiskUsage:
-        """The disk space of this node as of the last measurement, with the size of its state as it is."""
+        """This node's last measured disk usage, with the current state size."""
         return self._monitor.own._replace(stored_bytes=self._database.stored_bytes)
 
     @property
     def alarms(self) -> tuple[Alarm, ...]:
-        """The voters that are short of space: puts are refused while there are any."""
+        """The active space alarms. Puts are rejected while there are any."""
         return self._monitor.alarms
 
     def measure_if_due(self, now: float, tell: Callable[[DiskUsage], None]) -> None:
-        """Measure, if that is due, and `tell` the others."""
+        """Start a measurement if one is due, and pass its result to the callback."""
         if self._monitor.is_due(now) and not self._is_measuring:
             self._is_measuring = True
             self._lifecycle.own(self._measure(tell))
@@ -254,7 +255,7 @@ class SpaceUpkeep:
             tell(self._monitor.own)
 
     async def _space_on_disk(self) -> DiskSpace | None:
-        """Return None if the disk is not measured, or does not answer: unlike a failed write, that stops no node."""
+        """Measure the disk. Return None if that is disabled or fails: unlike a failed write, it is not fatal."""
         if self._measure_disk is None or not self._monitor.is_disk_bounded:
             return None
         try:

@@ -1,7 +1,7 @@
-"""Decides how much history of the keyspace is kept: the leader compacts what is beyond the retention.
+"""Automatic history compaction: the leader compacts revisions that are past the retention.
 
-It compacts more while the history takes over a quarter of the disk quota, or would fill it. While a voter is short of
-space, it compacts all but the last seconds: only then does a delete free any.
+The leader compacts further while the history uses more than a quarter of the quota or would fill it. While a voter is
+short of space, it keeps only the last few seconds, because a delete frees space only after compaction.
 """
 
 import math
@@ -14,40 +14,41 @@ from meteora.state.keyspace.store import HistorySize, Revisions
 from meteora.state.timeline import Mark, first_from
 
 COMPACTION_SECONDS: Final = 10.0
-"""Time between two compactions, or a tenth of the history if that is less. Each leaves a removed range that reads have
-to pass until tables are merged."""
+"""Seconds between compactions, capped at a tenth of the retention. Each one leaves a range tombstone that reads must
+skip until the next RocksDB compaction.
+"""
 
 QUOTA_SHARE: Final = 4
-"""The quota is as large as so many times the longest history."""
+"""Ratio of the quota to the maximum history size."""
 
 FILLED_SHARE: Final = 0.95
 LEAST_SHARE: Final = 0.01
-"""The history yields once the state fills this share of the quota, down to the second share."""
+"""Once the state fills `FILLED_SHARE` of the quota, the history shrinks, down to `LEAST_SHARE` of the quota."""
 
 SHORTAGE_SECONDS: Final = 2.0
-"""History that is kept during a shortage, so that watches and responses can read what a delete has removed."""
+"""Seconds of history kept during a space shortage, so that watches and responses can still read deleted values."""
 
 DROP_SECONDS: Final = 5.0
-"""Seconds of shortage without any history, after which the changes of the compacted revision go, too."""
+"""Seconds of space shortage with an empty history after which the compacted revision's own events are also dropped."""
 
 
 class History:
-    """The decisions of one member. Each member makes them, and the leader's count.
+    """The history compaction policy. Every member evaluates it, but only the leader acts on it.
 
     Times are the cluster's running time in seconds (see `meteora.state.timeline`).
     """
 
     def __init__(self, retention: Retention, quota_bytes: int) -> None:
-        """`quota_bytes` is that of all data; 0: none."""
+        """Set the limits. `quota_bytes` covers all data, and 0 disables it."""
         self._retention = retention
         self._quota_bytes = quota_bytes
         self._checked_at = -math.inf
         self._seen: tuple[float, int] | None = None
-        """A time during the current shortage, and the revision then."""
+        """A (time, latest revision) sample from the current space shortage."""
         self._cut: tuple[float, int] | None = None
-        """The time and the revision that the history begins at, if it was cut for space."""
+        """The time and revision at which the history starts, if it was shortened to save space."""
         self.kept_seconds = retention.seconds
-        """The retention's seconds. If it has none, or the history is cut: how far back the history reaches."""
+        """The retention in seconds, or the history's actual age if it is shortened or not limited by time."""
 
     @property
     def retention(self) -> Retention:
@@ -68,7 +69,7 @@ class History:
         if self._checked_at <= now < self._checked_at + pause_seconds:
             return None
         self._checked_at = now
-        # The changes since the last check stay, whatever they take.
+        # Changes since the last check are kept regardless of their size.
         old = _marks_until(marks, now - pause_seconds)
         begin = max(self._expired(now, old, revisions.latest), revisions.compacted)
         if self._cut is not None and (begin > self._cut[1] or 0 < kept_seconds <= now - self._cut[0]):
@@ -100,10 +101,13 @@ class History:
         return min(quota_bytes / QUOTA_SHARE, max(room_bytes, quota_bytes * LEAST_SHARE)) if quota_bytes else math.inf
 
     def check_in_shortage(self, now: float, revisions: Revisions) -> int | None:
-        """As `check`, while a voter is short of space. A revision above the latest one has to be made first."""
+        """Return the revision to compact up to during a space shortage, if one is due.
+
+        If it is above the latest revision, the caller must create it first.
+        """
         seen_at, revision = self._seen = self._seen or (now, revisions.latest)
         is_compacted = revision <= revisions.compacted
-        # The running time begins anew when the timeline moves into the state.
+        # The running time restarts when the timeline becomes part of the replicated state.
         if now < seen_at or (is_compacted and revision < revisions.latest):
             self._seen = now, revisions.latest
             return None

@@ -1,4 +1,4 @@
-"""The write to the log that is under way, and how long it takes. There is one at most."""
+"""Timing of Raft log writes. At most one is in progress at a time."""
 
 from collections.abc import Callable, Sequence
 from time import perf_counter
@@ -9,19 +9,19 @@ from meteora.observability.logs import get_logger
 from meteora.raft import Entry
 
 SLOW_DISK_SECONDS: Final = 1.0
-"""Seconds after which a write to the log is logged as slow. A leader also hands over, after an election timeout."""
+"""Seconds after which a log write counts as slow. A leader also transfers leadership after an election timeout."""
 
 PATIENT_BYTES_PER_SECOND: Final = 8 << 20
-"""The rate of a long write on a slow disk."""
+"""Assumed throughput of a slow disk, which gives large writes extra time."""
 
 _log = get_logger("node")
 
 
 class LogWrite:
-    """Measures the writes to the log of one node."""
+    """The timer for one node's log writes."""
 
     def __init__(self, durations: Histogram, clock: Callable[[], float]) -> None:
-        """`clock`: the event loop's, in seconds, by which a write is slow. `durations` are measured more finely."""
+        """Detect slow writes with the event loop's `clock`, and record high-resolution times in `durations`."""
         self._durations = durations
         self._clock = clock
         self._began_at = 0.0
@@ -49,11 +49,11 @@ class LogWrite:
 
     @property
     def seconds(self) -> float:
-        """Seconds since the write under way began; 0 if there is none."""
+        """Seconds since the current write started; 0 if there is none."""
         return self._clock() - self._began_at if self.is_under_way else 0.0
 
     def slow_seconds(self) -> float:
-        """Return `seconds`, less what its length explains, if the write under way is slow; else 0. Log it once."""
+        """Return `seconds` minus a size allowance if the current write is slow, otherwise 0. Warn once."""
         if self.seconds <= SLOW_DISK_SECONDS:
             return 0.0
         took_seconds = self.seconds - self._patience_seconds()

@@ -1,6 +1,7 @@
-"""Turns the log and state of a stopped node into those of a new cluster: for a restore, a recovery and a swap.
+"""Conversion of a stopped node's data to a new cluster, for restore, recovery and in-place migration.
 
-All changes are log entries, so the state stays a function of the log. After a crash the caller repeats the whole.
+All changes are log entries, so the state remains a function of the log. After a crash, the caller repeats the whole
+operation.
 """
 
 from collections.abc import Mapping, Sequence
@@ -23,24 +24,25 @@ from meteora.storage.raft_log import RaftLog
 async def begin_history(
     log: RaftLog, state_machine: StateMachine, node_id: int, member: Member, bump: Bump, *, committed_revision: int = 0
 ) -> int:
-    """Commit the whole log, make this node the only member, and raise the revision; durably. Return that revision.
+    """Durably commit the whole log, make this node the only member, and bump the revision.
 
-    `committed_revision` is the last one known to be committed; 0 if all are. The old cluster may have given the later
-    ones to other writes, so their keys are created or put again after the jump.
+    Return the new revision. `committed_revision` is the last revision known to be committed, or 0 if all are. The old
+    cluster may have assigned later revisions to other writes, so the affected keys are rewritten after the bump.
 
-    Blocks its event loop. Raises `StorageError`, or as `Bump.above`.
+    Blocks the event loop. Raises `StorageError` or the errors of `Bump.above`.
     """
     commit = partial(_commit, log, state_machine, log.hard_state.term + 1)
     members = members_at_end(log, Members.decode(state_machine.membership), state_machine.applied_index)
     await commit(EntryKind.CONF_CHANGE, [change.encode() for change in _changes_to(node_id, member, members)])
-    # Also for data without revisions: their cluster may have been upgraded later.
+    # This also applies to data without revisions, whose cluster may have been upgraded later.
     await commit(EntryKind.COMMAND, [encode_batch([raise_level(LEVEL_OF_NEW_HISTORIES)])])
     rewrites = _rewrites_after(state_machine, committed_revision) if committed_revision else []
     jump = first_revision(state_machine, bump)
     revision = jump + sum(map(len, rewrites))
-    # One write to the log, so no crash leaves a key deleted. The compaction ends the watches of earlier histories.
+    # A single log write, so that a crash can't leave a key deleted. The compaction cancels watches from earlier
+    # histories.
     await commit(EntryKind.COMMAND, [*map(encode_batch, [[raise_revision(jump)], *rewrites, [compact(revision)]])])
-    # A new member that replayed the old entries would accept such watches on its way.
+    # A new member would accept such watches while it replayed the old entries.
     await _cut_log(log, state_machine)
     return revision
 
@@ -48,9 +50,9 @@ async def begin_history(
 async def continue_history(
     log: RaftLog, state_machine: StateMachine, node_id: int, members: Mapping[int, Member]
 ) -> None:
-    """Give its members to a state that has none, durably: this node votes, and the others are announced.
+    """Durably add members to a state that has none: this node as a voter, the rest as announced learners.
 
-    The revision stays. Blocks its event loop. Raises `StorageError`.
+    The revision is unchanged. Blocks the event loop. Raises `StorageError`.
     """
     commit = partial(_commit, log, state_machine, log.hard_state.term + 1)
     for each in (node_id, *sorted(members.keys() - {node_id})):
@@ -77,19 +79,19 @@ async def _cut_log(log: RaftLog, state_machine: StateMachine) -> None:
 
 
 def first_revision(state_machine: StateMachine, bump: Bump) -> int:
-    """Return the revision at which a new history of this state begins. Raises as `Bump.above`."""
+    """Return the first revision of a new history for this state. See `Bump.above` for errors."""
     revisions = state_machine.revisions()
     return bump.above(0 if revisions is None else revisions.latest)
 
 
 def _rewrites_after(state_machine: StateMachine, revision: int) -> list[list[Command]]:
-    """Return batches that replace each create and mod revision above `revision`. Each command makes one revision.
+    """Return batches that replace each create and mod revision above `revision`.
 
-    They keep the order of these revisions: waiters for a lock queue by it.
+    Each command creates one revision. The batches preserve the revision order, because lock waiters queue by it.
     """
     rewrites: list[tuple[int, list[Command]]] = []
     with viewed(state_machine.database.rocks) as (view, revisions):
-        # The history can't tell: the end of the log may have compacted it.
+        # Scan all keys, because the last log entries may have compacted the history.
         found = versions(view, FROM_KEY, FROM_KEY, 0) if revisions.latest > revision else ()
         for key, record in found:
             if revision_of(record) <= revision:
@@ -109,7 +111,7 @@ def _command_of(put: Put) -> Command:
 
 
 def _changes_to(node_id: int, member: Member, members: Members) -> list[ConfChange]:
-    """The changes that lead from `members` to this one alone: one after the other, as if all had agreed."""
+    """Return the sequence of membership changes that leaves this node as the only member."""
     leave = ConfChange()
     others = sorted(members.configuration.members - {node_id})
     changes = (

@@ -1,11 +1,11 @@
-"""Decides when a node merges its tables to be rid of removed data.
+"""Scheduling of manual RocksDB compactions, which reclaim the space of deleted data.
 
-RocksDB merges by itself only while it gets writes. A merge can rewrite the whole state, so the node waits until a sweep
-has removed enough: the less space is left, the less is enough.
+RocksDB compacts automatically only while it receives writes. A compaction can rewrite the whole state, so the node
+waits until history sweeps have removed enough data. The threshold drops as space runs out.
 
-A scan passes each deleted record of its range until that is merged. So many deletions also cause a merge, of all
-records but the large values and the keys of leases. It also rewrites keys that never change. So it waits until the
-deletions, or the time that scans have lost to them, are in proportion to its bytes.
+Scans must skip every tombstone in their range until it is compacted. So a large number of deletions also triggers a
+compaction, of all records except large values and lease keys. That also rewrites unchanged keys, so it waits until the
+deletions, or the scan time lost to them, justify its size.
 """
 
 import asyncio
@@ -21,38 +21,38 @@ from meteora.state.machine import StateMachine
 
 LEAST_REMOVED_BYTES: Final = 1 << 20
 REMOVED_SHARE: Final = 1 / 4
-"""Removed history that is worth a merge, as a share of the stored bytes."""
+"""Removed history that triggers a RocksDB compaction, as a fraction of the stored bytes."""
 
 NEAR_QUOTA: Final = 0.9
 REMOVED_SHARE_NEAR_QUOTA: Final = 1 / 100
-"""The same once the state takes `NEAR_QUOTA` of the quota."""
+"""The lower threshold that replaces `REMOVED_SHARE` once the state exceeds `NEAR_QUOTA` of the quota."""
 
 PAUSE_FACTOR: Final = 9
-"""Pause after a merge, as a multiple of the time that it took. A node that is short of space pauses for a second."""
+"""Pause after a compaction, as a multiple of its duration. A node that is short of space pauses for only a second."""
 
 MANY_DELETIONS: Final = 5_000
-"""Fewest deleted records that are worth a merge: a scan passes them in 2 ms."""
+"""Minimum tombstones that justify a compaction. A scan skips this many in 2 ms."""
 
 BURST_DELETIONS: Final = 50_000
 BURST_GAP_SECONDS: Final = 0.25
-"""The same while no scan is slow, and deletions follow one another within this time."""
+"""The minimum rises to `BURST_DELETIONS` while no scan is slow and deletions are less than this many seconds apart."""
 
 MAX_DELETIONS: Final = 500_000
-"""Deleted records that are worth a merge of any size: their first scan would stop the event loop for too long."""
+"""Tombstones that justify a compaction of any size, because the first scan would block the event loop for too long."""
 
 BYTES_PER_DELETION: Final = 512
 BYTES_PER_LOST_SECOND: Final = 256 << 20
-"""Bytes that a merge may rewrite for each deleted record, and for each second that scans have lost."""
+"""Bytes that a compaction may rewrite per tombstone, and per second of lost scan time."""
 
 DELETIONS_SHARE: Final = 1 / 20
 SAVED_SECONDS: Final = 120.0
-"""The share of the time that such merges may take, and for how long the node saves it up."""
+"""The fraction of time that tombstone compactions may use, and the seconds over which unused budget accumulates."""
 
 _log = get_logger("node")
 
 
 class Reclaiming:
-    """Runs one merge at a time for one node. Times are the event loop's, in seconds."""
+    """The scheduler of manual RocksDB compactions, one at a time. Times are event loop times in seconds."""
 
     def __init__(self, monitor: SpaceMonitor, state_machine: StateMachine, lifecycle: Lifecycle) -> None:
         self._monitor = monitor
@@ -61,20 +61,20 @@ class Reclaiming:
         self._is_under_way = False
         self._was_short = False
         self._merged_bytes = 0
-        """Bytes of history that were removed before the last merge. A start can't know them, and assumes none."""
+        """Bytes of history removed before the last compaction. Unknown at startup, so assumed to be 0."""
         self._urgent_at = self._usual_at = 0.0
-        """Earliest time of the next merge, with and without a shortage."""
+        """Earliest time of the next compaction, with and without a space shortage."""
         self._is_blocked = False
-        """Whether the last merge lacked disk space."""
+        """Whether the last compaction lacked disk space."""
         self._merged_deletions = -sum(table.deletions for table in state_machine.database.rocks.tables())
-        """Deletions before the last merge. Those that a start finds count as later ones."""
+        """The deletion count at the last compaction. It starts negative to account for tombstones found at startup."""
         self._deletions_at = -math.inf
-        """Earliest time of the next merge because of deletions."""
+        """Earliest time of the next tombstone compaction."""
         self._seen_deletions = state_machine.deletions
         self._burst_until = -math.inf
 
     def check(self, now: float) -> None:
-        """Begin a merge, if one is due."""
+        """Start a RocksDB compaction if one is due."""
         state = self._state_machine
         if self._is_under_way or state.has_work:
             return
@@ -118,7 +118,8 @@ class Reclaiming:
         removed_bytes = self._state_machine.history_size.removed_bytes - self._merged_bytes
         was_short, self._was_short = self._was_short, self._monitor.is_short
         if self._monitor.is_short:
-            # With revisions only a compaction removes data: a merge after a delete would delay the one that helps.
+            # With revisions, only a history compaction removes data. A RocksDB compaction right after a delete would
+            # delay the useful one.
             may_help = self._is_blocked or removed_bytes > 0 or not self._state_machine.history_size.kept_bytes
             return not was_short or (may_help and now >= self._urgent_at)
         if removed_bytes <= 0 or now < self._usual_at:
@@ -130,7 +131,7 @@ class Reclaiming:
 
     async def _run(self, began_at: float) -> None:
         if self._lifecycle.is_over or self._state_machine.has_work:
-            # A stop has ended only the work that had begun before, and a new sweep has yet to remove its history.
+            # Shutdown only aborts work that has already started, and a new sweep must finish first.
             self._is_under_way = False
             return
         history, free_bytes = self._state_machine.history_size, self._monitor.free_bytes

@@ -1,10 +1,10 @@
-"""The start of a node: its disk becomes one consistent state before it takes part.
+"""Startup recovery, which makes the state consistent with the log before the node participates.
 
-The state machine has no log of its own, so after a crash it may be behind what was committed. Everything up to the
-commit index on disk is applied again here, before the core starts: the core then never needs old entries in memory.
+The state machine has no write-ahead log of its own, so after a crash it may lag behind the commit index. Entries up to
+the persisted commit index are replayed before the core starts, so the core never needs old entries in memory.
 
-A node applies a change of members or permissions only after its disk records the commit. So a restart never restores
-an earlier membership or an ended permission.
+A node applies a membership or permission change only after it has persisted the commit. So a restart never restores an
+earlier membership or a revoked permission.
 """
 
 from collections.abc import Iterable, Iterator
@@ -17,14 +17,14 @@ from meteora.state.machine import StateMachine
 from meteora.storage.raft_log import RaftLog
 
 REPLAY_BATCH_BYTES = 4 << 20
-"""Of entries that are in memory at a time during the replay."""
+"""Bytes of entries per replay batch, which bounds memory use."""
 
 
 async def create_cluster(log: RaftLog, node_id: int, member: Member, level: int) -> None:
-    """Write the first entries of a new cluster: its only member, this node, and its feature level.
+    """Write a new cluster's first entries: this node as the only member, and the feature level.
 
-    They are committed, because the node is the majority. Does nothing if they are there already: a crash may have come
-    between this and the next step.
+    They are committed immediately, because the node alone is a quorum. Does nothing if the log has entries, as after a
+    crash during bootstrap.
     """
     if log.last_index() > 0:
         return
@@ -36,9 +36,9 @@ async def create_cluster(log: RaftLog, node_id: int, member: Member, level: int)
 
 
 def replay(log: RaftLog, state_machine: StateMachine) -> int:
-    """Apply what is committed but not in the state machine; blocking. Returns the number of entries applied.
+    """Apply the committed entries that the state machine lacks, and return their number. Blocks.
 
-    Raises `Corruption` or `InvariantViolation` if the two don't fit one another.
+    Raises `Corruption` or `InvariantViolation` if the log and the state are inconsistent.
     """
     committed = log.hard_state.commit
     ensure(committed <= log.last_index(), f"entry {committed} was committed, but the log ends at {log.last_index()}")
@@ -58,9 +58,9 @@ def apply_entries(entries: Iterable[Entry], state_machine: StateMachine) -> None
 
 
 def members_at_end(log: RaftLog, members: Members, applied_index: int) -> Members:
-    """The members once all of the log is applied, committed or not; blocks. `members` are those at `applied_index`.
+    """Return the membership at the end of the log, including uncommitted entries. Blocks.
 
-    Raises `Corruption`.
+    `members` is the membership at `applied_index`. Raises `Corruption`.
     """
     return members_after(entries_between(log, applied_index + 1, log.last_index() + 1), members)
 
@@ -82,7 +82,7 @@ def entries_between(log: RaftLog, low: int, high: int) -> Iterator[Entry]:
 
 
 def _runs(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
-    """Yield commands together, up to `REPLAY_BATCH_BYTES` of them, and each membership change alone."""
+    """Yield command entries in batches of up to `REPLAY_BATCH_BYTES`, and each membership change alone."""
     run: list[Entry] = []
     size_bytes = 0
     for entry in entries:
@@ -104,9 +104,9 @@ def _apply(run: list[Entry], state_machine: StateMachine) -> None:
 
 
 def _after(members: Members, entry: Entry) -> Members:
-    """The members once the membership change in `entry` is applied."""
+    """Return the membership after the change in `entry`."""
     try:
         change = decode_conf_change(entry.data)
         return members.after(change, members.configuration.after(change))
     except InvalidConfChange:
-        return members  # Ignored by the node that applied it first, too, and logged there.
+        return members  # `Membership.after` also ignores an invalid change, and logs it.

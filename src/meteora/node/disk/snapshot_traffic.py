@@ -1,8 +1,8 @@
-"""The core's side of snapshots: which peers need one, and which one is installed.
+"""The link between snapshot transfers and the Raft core.
 
-The core of a leader names the peers that lack entries that the log has cut off. Each of them gets a snapshot, and with
-it a message to its core. The peer hands this message to its core only once it has made a durable state of the snapshot.
-Then the core decides if that state is installed.
+The leader's core identifies peers that need compacted entries, and the node sends each of them a snapshot. The receiver
+first builds a durable state from the snapshot, and only then passes the snapshot message to its core. The core decides
+whether to install that state.
 """
 
 import asyncio
@@ -24,13 +24,13 @@ from meteora.storage.snapshot_transfer import SnapshotSource
 from meteora.transport.interface import IncomingSnapshot, SnapshotNotSent, SnapshotUnusable, Transport
 
 PAUSE_SECONDS: Final = 1.0
-"""Seconds before a snapshot that did not arrive is sent again."""
+"""Seconds before a failed snapshot transfer is retried."""
 
 _log = get_logger("node")
 
 
 class SnapshotSending:
-    """Sends snapshots to peers, one to each at a time."""
+    """Outgoing snapshot transfers, at most one per peer."""
 
     def __init__(
         self,
@@ -47,16 +47,16 @@ class SnapshotSending:
         self._lifecycle = lifecycle
         self._counts = counts
         self._tasks: dict[int, asyncio.Task[None]] = {}
-        """By peer."""
+        """Transfer tasks by peer id."""
 
     def begin(self, peer: int, transport: Transport) -> None:
-        """Send a snapshot to a peer: its core wants that."""
-        # A node that lost the leadership and leads again may still be sending one to this peer.
+        """Start sending a snapshot to a peer, as requested by the core."""
+        # A re-elected leader may still have a transfer to this peer in progress.
         if peer not in self._tasks:
             self._tasks[peer] = self._lifecycle.own(self._send(peer, transport))
 
     def give_up(self) -> None:
-        """Stop sending."""
+        """Cancel all transfers."""
         for sending in self._tasks.values():
             sending.cancel()
 
@@ -64,15 +64,15 @@ class SnapshotSending:
         try:
             is_sent = await self._is_sent(peer, transport)
         finally:
-            # Before the core knows: it may want another snapshot for this peer at once.
+            # Do this before notifying the core, which may immediately request another snapshot for this peer.
             del self._tasks[peer]
         self._raw.snapshot_finished(peer, ok=is_sent)
         self._lifecycle.wake()
 
     async def _is_sent(self, peer: int, transport: Transport) -> bool:
-        """Send a snapshot to the peer. Return whether the peer has it; if not, after a pause."""
+        """Send a snapshot to the peer and return whether that succeeded. Pause after an error."""
         try:
-            # The peer goes on with the entries after the snapshot, so the log must still have them.
+            # The peer continues with the entries after the snapshot, so the log must still have them.
             async with self._outgoing.lent(self._log.first_index() - 1) as source:
                 return source is not None and await self._sent_to(peer, source, transport)
         except (SnapshotNotSent, DiskFull) as error:
@@ -84,7 +84,7 @@ class SnapshotSending:
             return False
 
     async def _sent_to(self, peer: int, source: SnapshotSource, transport: Transport) -> bool:
-        """Return False if the peer no longer needs it. Raises `SnapshotNotSent`."""
+        """Transfer the snapshot. Return False if the peer no longer needs it. Raises `SnapshotNotSent`."""
         message = self._raw.snapshot_started(peer, _snapshot_of(source.manifest))
         if message is None:
             return False
@@ -96,7 +96,7 @@ class SnapshotSending:
 
 
 class SnapshotTaking:
-    """Takes the snapshot that a leader sends, until it is installed or of no use."""
+    """The handler of an incoming snapshot, from the leader's offer until it is installed or discarded."""
 
     def __init__(
         self,
@@ -109,7 +109,7 @@ class SnapshotTaking:
         events: RecentEvents,
         receive: Callable[[Sequence[Message]], None],
     ) -> None:
-        """`receive` takes messages for this node's core."""
+        """Use `receive` to deliver messages to this node's core."""
         self._node_id = node_id
         self._raw = raw
         self._snapshots = snapshots
@@ -127,7 +127,7 @@ class SnapshotTaking:
         commit_index = self._raw.status().commit_index
 
         async def take(manifest: Manifest) -> None:
-            # The snapshot is of use even if its sender goes.
+            # The snapshot remains useful even if the sender disconnects.
             damage = await asyncio.shield(self._lifecycle.own(self._take(sender, term, manifest)))
             if damage is not None:
                 raise damage
@@ -135,14 +135,14 @@ class SnapshotTaking:
         try:
             return self._snapshots.incoming.open(sender, term, manifest, commit_index, take)
         except SnapshotOvertaken as overtaken:
-            # The leader has missed an answer of this node, and would offer the same for ever: the core answers again.
+            # The leader missed a response and would offer this snapshot forever, so make the core respond again.
             self._ask_core(sender, term, overtaken.manifest)
             raise
 
     async def _take(self, sender: int, term: int, manifest: Manifest) -> SnapshotDamaged | None:
-        """Make a state of a received snapshot, and let the core decide about it. Return an error if it is damaged."""
+        """Build a state from a received snapshot and pass it to the core. Return an error if it is corrupt."""
         if self._lifecycle.is_over:
-            # The node has no time for it. The next start goes on with it.
+            # The node is stopping. The received files are reused after the restart.
             return None
         try:
             self._built = await self._snapshots.build(manifest)
@@ -157,10 +157,10 @@ class SnapshotTaking:
         self._receive([Message(MessageKind.SNAPSHOT, sender, self._node_id, term, snapshot=snapshot)])
 
     def step(self, message: Message) -> None:
-        """Hand a message about a snapshot to the core."""
+        """Pass a snapshot message to the core."""
         self._raw.step(message)
         if self._is_of_built(message) and not self._raw.is_restoring:
-            # The log has reached the snapshot without it.
+            # The core does not need the snapshot, usually because the log has caught up.
             self._lifecycle.own(self._snapshots.discard(self._take_built()))
 
     def _is_of_built(self, message: Message) -> bool:
@@ -173,7 +173,7 @@ class SnapshotTaking:
         return state
 
     async def install(self, hard_state: HardState | None) -> State:
-        """Replace log and state by those of the snapshot that the core wants. Nothing may be applied until then."""
+        """Replace the log and state with the accepted snapshot. No entry may be applied during this call."""
         state = self._take_built()
         await self._snapshots.install(state, hard_state)
         self._counts.snapshots_installed += 1

@@ -1,13 +1,12 @@
-"""The snapshots of one node: the one that it makes for others, and the one that it takes from another.
+"""A node's outgoing and incoming snapshots.
 
-A snapshot is made when a peer lacks entries that the log no longer has, and serves all peers that do. It is kept while
-it is being sent, and `KEEP_SECONDS` longer, so that a transfer that broke goes on with the same bytes. As long as it is
-kept, the log keeps the entries after it: whoever got the snapshot goes on with those.
+A snapshot is created when a peer needs compacted entries, and is shared by all such peers. It is kept for
+`KEEP_SECONDS` after its last transfer, so that an interrupted transfer can resume. While it exists, the log keeps the
+entries after it, which the receivers need next.
 
-One snapshot is received at a time. One that is not whole yet gives way to that of a later leader, because who sent it
-may be cut off, or stand still, and the cluster may need this node; and to another one of the same leader, which sends
-one at a time, and so has found the stream of the first to be broken. Once it is whole, it waits for the core to say
-that it is to be installed.
+A node receives one snapshot at a time. A later leader's snapshot supersedes an incomplete one, because the old sender
+may be partitioned or paused while the cluster needs this node. So does a new offer from the same leader, which means
+that the first stream broke. A complete snapshot waits for the core's decision to install it.
 """
 
 import asyncio
@@ -30,20 +29,20 @@ from meteora.storage.snapshot_transfer import Chunk, Position, SnapshotReceiver,
 from meteora.transport.interface import SnapshotChunk, SnapshotNotSent, SnapshotPosition, SnapshotUnusable
 
 KEEP_SECONDS = 60.0
-"""How long a snapshot that nobody takes any more is kept: longer than the pauses between attempts to send it."""
+"""Seconds to keep an unused snapshot. This exceeds the pause between transfer attempts."""
 
 PROGRESS_SECONDS = 5.0
-"""Between log lines about one that is received."""
+"""Seconds between progress log lines for an incoming snapshot."""
 
 _log = get_logger("snapshot")
 
 
 class SnapshotUnwanted(MeteoraError):
-    """A snapshot that was offered is not taken. The sender is told why."""
+    """The rejection of an offered snapshot. The sender receives the reason."""
 
 
 class SnapshotOvertaken(SnapshotUnwanted):
-    """A snapshot that was offered holds nothing that is not here."""
+    """The rejection of a snapshot whose entries are all committed on this node already."""
 
     def __init__(self, manifest: Manifest, commit_index: int) -> None:
         super().__init__(f"the receiver's commit index {commit_index} already covers snapshot index {manifest.index}")
@@ -51,7 +50,7 @@ class SnapshotOvertaken(SnapshotUnwanted):
 
 
 class Outgoing:
-    """A snapshot on its way to a peer: a `meteora.transport.interface.OutgoingSnapshot`."""
+    """A snapshot that is being sent to a peer: a `meteora.transport.interface.OutgoingSnapshot`."""
 
     def __init__(self, term: int, source: SnapshotSource) -> None:
         self.term = term
@@ -59,9 +58,9 @@ class Outgoing:
         self._source = source
 
     async def read(self, position: SnapshotPosition) -> tuple[SnapshotChunk, SnapshotPosition] | None:
-        """The chunk at `position`, and where the next one begins; None at the end.
+        """Return the chunk at `position` and the next position, or None at the end.
 
-        Raises `SnapshotNotSent` if there is no such place, `SnapshotUnusable` if the snapshot can't be read.
+        Raises `SnapshotNotSent` if the position is invalid, and `SnapshotUnusable` if the snapshot can't be read.
         """
         wanted = Position(*position)
         if not self._source.has(wanted):
@@ -69,7 +68,7 @@ class Outgoing:
         try:
             chunk = await self._source.read(wanted)
         except (SnapshotDamaged, DiskFailure) as error:
-            # The files are only a copy: the node can make another one of its state.
+            # The files are only a copy, so the node can create a new snapshot from its state.
             raise SnapshotUnusable(str(error)) from error
         if chunk is None:
             return None
@@ -80,7 +79,7 @@ class Outgoing:
 
 
 class OutgoingSnapshots:
-    """Makes a snapshot when one is wanted, and keeps it for as long as it is of use."""
+    """The outgoing snapshot, created on demand and cached for reuse."""
 
     def __init__(self, root: Path, state_machine: StateMachine, disk: DiskThread) -> None:
         self._directory = root / OUTGOING
@@ -88,16 +87,16 @@ class OutgoingSnapshots:
         self._disk = disk
         self._manifest: Manifest | None = None
         self.created = 0
-        """How many were made."""
+        """The number of snapshots created."""
         self._users = 0
         self._used_at = 0.0
         self._changed = asyncio.Condition()
         self.held_index: float = inf
-        """The log keeps the entries after this one, for whom the snapshot is made, or was made."""
+        """The index after which the log must keep entries for the snapshot's receivers; infinity without a snapshot."""
 
     @asynccontextmanager
     async def lent(self, least_index: int) -> AsyncIterator[SnapshotSource | None]:
-        """A snapshot at `least_index` or later, for as long as it is being sent; None if it was abandoned.
+        """Provide a snapshot at `least_index` or later for one transfer, or None if its creation was aborted.
 
         Raises `Corruption`, `DiskFull` or `DiskFailure`.
         """
@@ -117,11 +116,11 @@ class OutgoingSnapshots:
         async with self._changed:
             while self._manifest is None or self._manifest.index < least_index:
                 if self._users:
-                    # An older one is on its way to somebody, in the place of the new one.
+                    # An older snapshot is still being sent from the same directory.
                     await self._changed.wait()
                     continue
                 self.doubt()
-                # It will be at this index or later, and whoever gets it goes on after it.
+                # The snapshot will be at this index or later, and its receivers need the entries after it.
                 self.held_index = self._state_machine.applied_index
                 try:
                     self._manifest = await self._state_machine.database.create_snapshot(self._directory)
@@ -135,11 +134,11 @@ class OutgoingSnapshots:
             return self._manifest
 
     def doubt(self) -> None:
-        """It is of no use any more: lend it to nobody else."""
+        """Invalidate the cached snapshot, so that no new transfer uses it."""
         self._manifest, self.held_index = None, inf
 
     async def drop_unused(self, now: float) -> None:
-        """Remove the snapshot if nobody has taken it for long. Raises `DiskFailure`."""
+        """Remove the snapshot if it has been unused for `KEEP_SECONDS`. Raises `DiskFailure`."""
         if self._manifest is None or self._users or now - self._used_at < KEEP_SECONDS or self._changed.locked():
             return
         async with self._changed:
@@ -154,9 +153,9 @@ class Incoming:
         self, snapshots: "IncomingSnapshots", term: int, manifest: Manifest, take: Callable[[Manifest], Awaitable[None]]
     ) -> None:
         self.term = term
-        """Of the leader that sends it."""
+        """The sending leader's term."""
         self.is_taken = False
-        """Whether it is whole, and what becomes of it is the node's."""
+        """Whether the snapshot is complete and has been handed to the node."""
         self._snapshots = snapshots
         self._receiver = snapshots.receiver
         self._manifest = manifest
@@ -164,12 +163,12 @@ class Incoming:
         self._told_at = asyncio.get_running_loop().time()
 
     async def begin(self) -> SnapshotPosition:
-        """From where on it is wanted. Raises `SnapshotUnwanted` if another one has taken its place."""
+        """Return the position to start or resume from. Raises `SnapshotUnwanted` if superseded."""
         async with self._in_its_place():
             return SnapshotPosition(*await self._receiver.begin(self._manifest))
 
     async def write(self, chunk: SnapshotChunk) -> SnapshotPosition:
-        """Take in a chunk; what is wanted now. Raises as `begin`."""
+        """Write a chunk and return the next expected position. Raises `SnapshotUnwanted` if superseded."""
         async with self._in_its_place():
             wanted = await self._receiver.write(Chunk(Position(*chunk.position), chunk.data, chunk.checksum))
         self._tell_progress()
@@ -177,7 +176,7 @@ class Incoming:
 
     @property
     def is_complete(self) -> bool:
-        """Whether nothing is wanted any more."""
+        """Whether all chunks have been received."""
         return self._has_its_place and self._receiver.is_complete
 
     @property
@@ -186,14 +185,14 @@ class Incoming:
 
     @asynccontextmanager
     async def _in_its_place(self) -> AsyncIterator[None]:
-        """With the receiver for itself: what another one has begun there comes to its end before."""
+        """Lock the shared receiver. Raises `SnapshotUnwanted` if this snapshot has been superseded."""
         async with self._snapshots.turn:
             if not self._has_its_place:
                 raise SnapshotUnwanted("another snapshot has superseded this one")
             yield
 
     async def finish(self) -> None:
-        """All of it is here: returns once the node has taken it over."""
+        """Hand the complete snapshot to the node, and wait until the node has processed it."""
         self.is_taken = True
         await self._take(self._receiver.take())
 
@@ -205,18 +204,18 @@ class Incoming:
             _log.info("receiving a snapshot", received_mebibytes=received >> 20, of_mebibytes=size >> 20)
 
     def close(self) -> None:
-        """Nothing more comes."""
+        """End the transfer, and release the receiver unless the snapshot was handed to the node."""
         if self._has_its_place and not self.is_taken:
             self._snapshots.settled()
 
 
 class IncomingSnapshots:
-    """Takes one snapshot at a time."""
+    """The slot for the one snapshot that a node receives at a time."""
 
     def __init__(self, root: Path, disk: DiskThread) -> None:
         self.receiver = SnapshotReceiver(root / INCOMING, disk)
         self.turn = asyncio.Lock()
-        """Of who works with the receiver."""
+        """The lock that guards `receiver`."""
         self.current: Incoming | None = None
         """The snapshot that is being received, or waits to be installed or dropped."""
 
@@ -228,10 +227,10 @@ class IncomingSnapshots:
         commit_index: int,
         take: Callable[[Manifest], Awaitable[None]],
     ) -> Incoming:
-        """Begin to receive; once all of it is here, `take` takes it over, and says by `settled` when it is done with.
+        """Start receiving a snapshot. `take` is called once it is complete, and `settled` frees the slot.
 
-        Raises `SnapshotUnwanted`, `SnapshotOvertaken` among them, or `SnapshotDamaged` if the manifest, or the
-        membership in it, can't be read.
+        Raises `SnapshotUnwanted` (including `SnapshotOvertaken`), or `SnapshotDamaged` if the manifest or its
+        membership record can't be read.
         """
         manifest = _readable(encoded_manifest)
         if manifest.index <= commit_index:
@@ -244,15 +243,15 @@ class IncomingSnapshots:
         return self.current
 
     def settled(self) -> None:
-        """Remove the received snapshot, which is installed or obsolete."""
+        """Free the slot after the current snapshot was installed, discarded or interrupted."""
         self.current = None
 
 
 class Snapshots:
-    """All that a node does with snapshots, but when."""
+    """A node's snapshot operations. The callers decide when to run them."""
 
     def __init__(self, root: Path, log: RaftLog, state_machine: StateMachine, disk: DiskThread) -> None:
-        """`root` is the data directory. The thread `disk` reads and writes the snapshots."""
+        """Keep snapshots under the data directory `root`, and do their I/O on the thread `disk`."""
         self.outgoing = OutgoingSnapshots(root, state_machine, disk)
         self.incoming = IncomingSnapshots(root, disk)
         self._root = root
@@ -260,9 +259,9 @@ class Snapshots:
         self._state_machine = state_machine
 
     async def build(self, manifest: Manifest) -> State | None:
-        """A state, durable and opened, of the snapshot that was received; None if the node stops.
+        """Build and open a durable state from the received snapshot. Return None if the node stops.
 
-        Raises `SnapshotDamaged` if it can't be one, `DiskFull` or `DiskFailure`.
+        Raises `SnapshotDamaged`, `DiskFull` or `DiskFailure`.
         """
         state: State | None = None
         try:
@@ -273,17 +272,20 @@ class Snapshots:
         return state
 
     async def install(self, state: State, hard_state: HardState | None) -> None:
-        """Replace log and state. Nothing may be applied meanwhile. Raises as `meteora.state.installation.install`."""
+        """Replace the log and the state. No entry may be applied during this call.
+
+        See `meteora.state.installation.install` for errors.
+        """
         await install(state, self._state_machine, self._log, hard_state)
         self.incoming.settled()
 
     async def discard(self, state: State) -> None:
-        """Remove a state that is not to be installed. Raises `DiskFailure`."""
+        """Remove a state that will not be installed. Raises `DiskFailure`."""
         await self._state_machine.database.discard(state.path, state.database)
         self.incoming.settled()
 
     def abandon(self) -> None:
-        """Let what is being made or installed end soon: the node stops."""
+        """Abort snapshot work in progress because the node is stopping."""
         self._state_machine.database.abandon()
 
 

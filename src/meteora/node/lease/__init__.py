@@ -1,1 +1,1 @@
-"""The times of leases, which the leader keeps."""
+"""Lease expiry, which the leader tracks."""

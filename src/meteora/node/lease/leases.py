@@ -1,22 +1,25 @@
-"""The leases of a cluster, as its leader keeps them: who has given a sign of life, and whose time is over.
+"""Lease renewal and expiry on the leader.
+
+A *record* is a log entry that stores a lease's remaining TTL, like etcd's lease checkpoint.
 
 Rules:
 
-- No lease ends early. Its end is put off as soon as its owner's sign comes in, and the sign is answered after a round
-  of ReadIndex that began later. So a leader that was deposed promises nothing.
-- A sign of life waits for no entry that is not about its lease: a long delete would outlast the lease.
-- Signs of life write nothing to the log, unless less than the whole time is on record. Then a command takes that back
-  before the sign is answered.
-- A lease whose time is over is never revived. Its owner learns what has come of it: `UNDECIDED` means "ask again".
-- A new leader begins once an entry of its own term is applied, since all that its predecessors decided is applied then.
-  Each lease has its recorded remaining time, or its whole time.
-- Every node counts a recorded time down from when it applies the record, so a change of the leader does not extend it.
-  That is safe, because no leader answers a renewal while the record stands.
-- Time stands still while this node does, knows no leader, or has paused it: owners can't renew then.
-- A term counts only up to the leader's last message, and on the leader while a majority answers. A node learns of the
-  silence afterwards, so it sets the time back when the term ends.
+- No lease expires early. A renewal extends the lease on arrival, and is acknowledged after a ReadIndex round that
+  started later. So a deposed leader acknowledges no renewal.
+- A renewal does not wait for unrelated entries, because a large delete could outlast the lease.
+- A renewal writes nothing to the log, unless the lease has a record. Then a command clears the record before the
+  renewal is acknowledged.
+- An expired lease is never revived. Until the outcome is known, its owner gets `UNDECIDED`, which means "retry".
+- A new leader takes over the leases once it has applied an entry of its own term, and thus all decisions of earlier
+  leaders. Each lease gets its recorded remaining TTL, or else its full TTL.
+- Every node counts a recorded TTL down from when it applies the record, so a leader change does not extend it. That is
+  safe because no leader acknowledges a renewal while the record exists.
+- The lease clock stops while this process is paused, no leader is known, or leases are paused, because owners can't
+  renew then.
+- Time in a term counts only up to the leader's last message or, on the leader, while a quorum responds. A node detects
+  lost contact late, so it rewinds the lease clock when the term ends.
 
-All work is done in parts, since there may be many thousands of leases.
+All work is done in batches, since there may be many thousands of leases.
 """
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -35,19 +38,19 @@ from meteora.state.keyspace.records import Lease
 from meteora.state.machine import StateMachine
 
 UNDECIDED: Final = -2
-"""In place of a time: whether the lease has ended is not decided."""
+"""TTL sentinel: it is not yet known whether the lease is still alive."""
 
 GONE: Final = -1
-"""In place of a remaining time: there is no such lease."""
+"""Remaining TTL sentinel: the lease does not exist."""
 
 LEASES_IN_PART: Final = 2_000
-"""Leases that are looked at, or taken over, in one turn of the event loop: some milliseconds."""
+"""Maximum leases checked or taken over per batch, which takes a few milliseconds."""
 
 ENDED_AT_ONCE: Final = 50
-"""Leases that one command ends: applying it holds up the loop for a few milliseconds."""
+"""Maximum leases that one command expires. Applying it blocks the event loop for a few milliseconds."""
 
 RECORDED_AT_ONCE: Final = 500
-"""Remaining times that one command records."""
+"""Maximum remaining TTLs that one command records."""
 
 AMPLE_TTL_SECONDS: Final = 3
 """The shortest lease that has over a second left when its remaining time is first recorded."""
@@ -59,7 +62,7 @@ _REVOCATIONS: Final = frozenset({CommandKind.REVOKE_LEASE})
 
 
 class Leases:
-    """The leases of one node: it answers for them while it leads."""
+    """The lease manager of one node. It renews and expires leases while the node is the leader."""
 
     def __init__(
         self,
@@ -72,7 +75,7 @@ class Leases:
         clock: Callable[[], float],
         election_seconds: float,
     ) -> None:
-        """`confirm` returns the index of a round of ReadIndex. `catch_up` also waits until that is applied here."""
+        """Use `confirm` to get a read index, and `catch_up` to also wait until that index is applied."""
         self._raw = raw
         self._state_machine = state_machine
         self._lifecycle = lifecycle
@@ -82,36 +85,36 @@ class Leases:
         self._clock = clock
         self._ticked_at = clock()
         self.are_paused = False
-        """Whether the cluster serves no clients so far, although it has a leader."""
+        """Whether the lease clock is stopped because the cluster has a leader but serves no clients yet."""
         self._time = 0.0
-        """The time of leases at the last tick."""
+        """The lease clock at the last tick."""
         self._leadership = (raw.term, raw.leader_id)
         self._in_touch_until = 0.0
-        """The time of leases up to which owners could certainly renew under `_leadership`."""
+        """The lease clock time up to which owners could certainly renew under `_leadership`."""
         self._term = 0
-        """The term that this node has taken the leases over in."""
+        """The term in which this node took over the leases; 0 if it does not manage them."""
         self._times = LeaseTimes(0.0)
         self._applied_term = state_machine.applied_term
         self._term_began_at = 0.0
         self._last_term_seconds = 0.0
-        """Seconds that this node has seen of the term before the applied one."""
+        """The observed duration in seconds of the term before `_applied_term`."""
         self._counted: tuple[Mapping[int, Lease], dict[int, float]] = (state_machine.leases, {})
-        """The leases of one state, and their `_recorded_ends`."""
+        """The state's lease table, and the `_recorded_ends` that belong to it."""
         self._to_take_over: Iterator[int] = iter(())
         self._has_more = False
-        """Whether some leases are due, or are to be taken over, and were not looked at."""
+        """Whether more leases may be waiting to be checked or taken over."""
         self._over: dict[int, None] = {}
-        """Leases whose time is over, and that no command ends yet."""
+        """Expired leases whose expiry has not been proposed yet."""
         self._ending: set[int] = set()
-        """Leases that a command under way ends."""
+        """Leases whose expiry is proposed but not applied."""
         self._to_record: dict[int, int] = {}
-        """Remaining seconds to be recorded; 0: the whole time again."""
+        """Remaining seconds to record, by lease. 0 clears the record, which restores the full TTL."""
         self._taken_back: set[int] = set()
-        """Leases whose whole time is to be on record again, and is not yet."""
+        """Leases whose record is being cleared."""
         self._revoked_by: dict[int, int] = {}
         """For each lease that this leader has proposed to revoke, the index by which that is applied."""
         self._timed_entry = (0, self._ticked_at)
-        """The index of an entry, and the time at which it was the last one."""
+        """The sample for measuring log latency: an index, and the time at which it was the last index."""
         self._is_log_slow = False
         state_machine.on_lease = self._changed
 
@@ -144,13 +147,13 @@ class Leases:
             self._is_log_slow = True
 
     def _take_back_silence(self) -> None:
-        """Set the time back to the last contact, if the leader has changed or is lost."""
+        """Rewind the lease clock to the last contact if the leader has changed or is lost."""
         leadership = (self._raw.term, self._raw.leader_id)
         if leadership != self._leadership:
             self._leadership, self._time = leadership, self._in_touch_until
 
     def _find_due(self) -> None:
-        """Look at the next part of the leases. If there are more, the next pass goes on."""
+        """Check the next batch of leases, and schedule another pass if more remain."""
         leases, taken_over = self._state_machine.leases, 0
         for lease in islice(self._to_take_over, LEASES_IN_PART):
             taken_over += 1
@@ -170,7 +173,7 @@ class Leases:
         return self._time + min(self._clock() - self._ticked_at, self._election_seconds)
 
     def _leads(self) -> bool:
-        """Return whether this node may answer for leases, and take them over if it has just begun to."""
+        """Return whether this node may manage leases, and take them over if it has just become leader."""
         self._take_back_silence()
         if self._applied_term != self._state_machine.applied_term:
             self._applied_term = self._state_machine.applied_term
@@ -192,7 +195,7 @@ class Leases:
         self._taken_back.clear()
 
     def _recorded_ends(self) -> dict[int, float]:
-        """Return the ends of the leases whose records this node has applied."""
+        """Return the expiry times of the leases whose records this node has applied."""
         if self._counted[0] is not self._state_machine.leases:
             # A snapshot has replaced the state, and may have skipped renewals.
             self._counted = (self._state_machine.leases, {})
@@ -201,7 +204,7 @@ class Leases:
     # Commands
 
     def propose(self) -> None:
-        """Propose what is due. Called when the log can take entries."""
+        """Propose pending TTL records and expirations. Called when the log can accept entries."""
         if self._has_more and self._leads():
             self._find_due()
         if not (self._to_record or self._over) or not self._leads():
@@ -232,15 +235,15 @@ class Leases:
                 self._revoked_by[decode_revocation(decode_batch(data)[0].value)] = self._raw.last_index
 
     def _decision(self, kind: CommandKind, times: dict[int, int]) -> bytes:
-        """Return an entry's data about leases with their remaining seconds."""
+        """Encode an entry that records or expires leases. `times` maps lease ids to remaining seconds."""
         leases = self._state_machine.leases
         granted = tuple(Granted(lease, leases[lease].granted_at, seconds) for lease, seconds in times.items())
         return encode_batch([Command(kind, 0, 0, 0, False, b"", Decision(self._term, granted).encode())])
 
     def _changed(self, lease: int, times: Lease | None) -> None:
-        """Take note of a lease that a command has changed."""
+        """Update the tracking of a lease that an applied command has changed."""
         if times is not None and times.remaining_seconds:
-            # Later records are rounded up again.
+            # Keep the first expiry time, because each later record is rounded up again.
             self._recorded_ends().setdefault(lease, self._now() + times.remaining_seconds)
         else:
             self._recorded_ends().pop(lease, None)
@@ -260,20 +263,20 @@ class Leases:
             self._taken_back.discard(lease)
             self._times.take_back(lease)
 
-    # Answers
+    # Requests
 
     def has_ample_time(self, lease: int) -> bool:
-        """Return whether this node's state shows a lease as far from its end. Any node may ask."""
+        """Return whether the local state shows that a lease is far from expiry. Works on any node."""
         found = self._state_machine.leases.get(lease)
         return found is not None and found.ttl_seconds >= AMPLE_TTL_SECONDS and not found.remaining_seconds
 
     async def answer(
         self, renewed: Sequence[int], asked: Sequence[int], deadline: float
     ) -> tuple[list[int], list[int]]:
-        """Renew leases, and tell the remaining time of others, in seconds.
+        """Renew the leases in `renewed`, and look up the remaining TTL of those in `asked`, in seconds.
 
-        For each that is renewed, return its whole time, or 0 if there is no such lease; for each other one what is
-        left, or `GONE`. Each may be `UNDECIDED`. Raises `NotApplied` if this node does not lead; and as `Node.get`.
+        The first list has each full TTL, or 0 for a missing lease. The second has each remaining TTL, or `GONE`. Any
+        value may be `UNDECIDED`. Raises `NotApplied` if this node is not the leader, and the errors of `Node.get`.
         """
         self._ensure_leads()
         term, now = self._term, self._now()
@@ -293,7 +296,7 @@ class Leases:
         return ttls, [UNDECIDED if lease in unsettled else self._remaining(lease, now) for lease in asked]
 
     def _unsettled(self, leases: Sequence[int], index: int) -> set[int]:
-        """Return those of the leases that an unapplied entry up to `index` may grant or revoke."""
+        """Return the given leases that an unapplied entry up to `index` may grant or revoke."""
         applied, known = self._state_machine.applied_index, self._state_machine.leases
         if applied >= index:
             return set()
@@ -304,14 +307,14 @@ class Leases:
             raise NotApplied("this node is not the leader, or was only just elected: try again")
 
     def _find(self, lease: int) -> Lease | None:
-        """Return a lease. Its time runs from then on when this node took over."""
+        """Return a lease, or None. Start tracking it if necessary, from the time this node took over."""
         found = self._state_machine.leases.get(lease)
         if found is not None and lease not in self._times:
             self._times.take_over(lease, found, self._recorded_ends().get(lease, inf))
         return found
 
     def _renew(self, lease: int, now: float) -> int:
-        """Put off the end of a lease. Return what its owner may be told."""
+        """Extend a lease. Return its TTL, 0 if it does not exist, or `UNDECIDED`."""
         found = self._find(lease)
         if found is None:
             return 0
@@ -319,7 +322,7 @@ class Leases:
         return found.ttl_seconds if is_renewed and not self._times.is_recorded(lease) else UNDECIDED
 
     def _take_back(self, lease: int) -> None:
-        """Have the whole time of a lease on record again, unless it is about to end."""
+        """Queue a command that clears a lease's recorded remaining TTL, unless the lease has expired."""
         is_over = not self._times.remaining_seconds(lease, self._now())
         if self._times.is_recorded(lease) and lease not in self._taken_back and not is_over:
             self._taken_back.add(lease)

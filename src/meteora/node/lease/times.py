@@ -1,14 +1,14 @@
-"""When leases end, in the memory of the leader.
+"""The leader's in-memory timer wheel for lease expiry.
 
-Pure: the caller says what time it is, in seconds. A sign of the owner moves one number. Each lease waits in a slot of
-time, for whatever is due first: its end, or the record of its remaining time. When the slot comes up, a lease that is
-not due goes on to a later one. A lease that has gone stays in its slot until then, which is a minute at most.
+This module reads no clock: the caller passes the time in seconds. A renewal only updates the expiry time. Each lease
+waits in the slot of its next event: expiry, or recording its remaining TTL. When the slot fires, a lease that is not
+due moves to a later slot. A removed lease stays in its slot until then, at most a minute.
 
-After a short term, the next one may also end before the usual time of a record. So its leader records silent leases at
-once, and then at intervals that double.
+After a short term, the next term may also end before a record is normally due. So the new leader records unrenewed
+leases immediately, and then at doubling intervals.
 
-While the log is slow, a renewal would wait long for the entry that takes a record back. So the leader postpones records
-then, once its term has outlasted the lease's TTL. A silent lease can't survive two such terms.
+While the log is slow, a renewal would wait a long time for the entry that clears a record. So the leader then postpones
+records, once its term has outlasted the lease's TTL. An unrenewed lease can't survive two such terms.
 """
 
 import math
@@ -18,40 +18,40 @@ from typing import Final, NamedTuple
 from meteora.state.keyspace.records import Lease
 
 SLOT_SECONDS: Final = 0.1
-"""Leases that are due within this time wait together, for the end of it."""
+"""Seconds per timer slot. All leases in a slot are processed at its end."""
 
 RECORDED_AFTER: Final = 0.4
-"""The part of its time after which the remaining time of a silent lease is recorded. Owners renew after a third."""
+"""Fraction of the TTL without a renewal after which the remaining TTL is recorded. Owners renew after a third."""
 
 MIN_RECORDED_AFTER_SECONDS: Final = 1.0
 MAX_RECORDED_AFTER_SECONDS: Final = 60.0
-"""The bounds of that. Whole seconds are recorded."""
+"""Bounds of the delay before a record. Records have a resolution of one second."""
 
 
 class Due(NamedTuple):
-    """Leases that have come up."""
+    """One batch of leases that are due."""
 
     over: list[int]
-    """Their time is over."""
+    """The expired leases."""
     to_record: list[tuple[int, int]]
-    """Leases with their remaining seconds, which are to be recorded."""
+    """The (lease id, remaining seconds) pairs to record."""
     has_more: bool
-    """Whether others are due, too."""
+    """Whether more leases may be due."""
 
 
 class LeaseTimes:
-    """The ends of all leases that a leader has taken over."""
+    """The expiry times of all leases that a leader tracks."""
 
     def __init__(self, now: float, last_term_seconds: float = math.inf) -> None:
         self._began_at = now
         self._last_term_seconds = last_term_seconds
         self._ends: dict[int, float] = {}
         self._recorded: set[int] = set()
-        """Leases of which less than the whole time is on record, or is about to be."""
+        """Leases whose remaining TTL is recorded, or is about to be."""
         self._slots: dict[int, dict[int, float]] = {}
-        """By slot: leases with their ends as they were when they began to wait."""
+        """The leases in each slot, with their expiry times as of when they were scheduled."""
         self._slot = int(now / SLOT_SECONDS)
-        """The slot that comes up next."""
+        """The next slot to process."""
 
     def __len__(self) -> int:
         return len(self._ends)
@@ -60,11 +60,11 @@ class LeaseTimes:
         return lease in self._ends
 
     def begin(self, lease: int, times: Lease, now: float) -> None:
-        """Begin with a lease that was granted, with what is on record of its time."""
+        """Start tracking a newly granted lease, with its recorded remaining TTL if it has one."""
         self._add(lease, times, now, now + _recorded_after(times.ttl_seconds))
 
     def take_over(self, lease: int, times: Lease, recorded_end: float = math.inf) -> None:
-        """Begin with a lease of an earlier term. `recorded_end` is its end, if this node has applied a record of it."""
+        """Start tracking a lease from an earlier term. `recorded_end` is its expiry time from a record, if any."""
         now = self._began_at
         is_urgent = self._is_unsteady(times.ttl_seconds) and recorded_end == math.inf
         self._add(lease, times, now, now if is_urgent else self._next_record(times.ttl_seconds, now), recorded_end)
@@ -76,31 +76,31 @@ class LeaseTimes:
         self._wait(lease, record_at)
 
     def remove(self, lease: int) -> None:
-        """Forget a lease that has ended."""
+        """Stop tracking a lease that has expired or was revoked."""
         self._ends.pop(lease, None)
         self._recorded.discard(lease)
 
     def renew(self, lease: int, ttl_seconds: int, now: float) -> bool:
-        """Let a lease begin again, at a sign of its owner. Return False if its time is over: that stays so."""
+        """Reset a lease to its full TTL. Return False if it has expired, which is final."""
         if self._ends[lease] <= now:
             return False
         self._ends[lease] = now + ttl_seconds
         return True
 
     def is_recorded(self, lease: int) -> bool:
-        """Return whether a successor might begin with less than the whole time of a lease."""
+        """Return whether the next leader might give a lease less than its full TTL."""
         return lease in self._recorded
 
     def take_back(self, lease: int) -> None:
-        """Note that the whole time of a lease is on record again."""
+        """Mark a lease's recorded remaining TTL as cleared."""
         self._recorded.discard(lease)
 
     def remaining_seconds(self, lease: int, now: float) -> float:
-        """Return how long a lease has left: 0 if it is about to end."""
+        """Return the remaining TTL of a lease, or 0 if it has expired."""
         return max(self._ends[lease] - now, 0.0)
 
     def come_up(self, leases: Mapping[int, Lease], now: float, max_leases: int, *, is_log_slow: bool = False) -> Due:
-        """Look at no more than so many leases that may be due. `leases` has all that there are."""
+        """Check up to `max_leases` leases from elapsed slots. `leases` is the complete lease table."""
         over: list[int] = []
         to_record: list[tuple[int, int]] = []
         last = int(now / SLOT_SECONDS)
@@ -130,18 +130,18 @@ class LeaseTimes:
         return Due(over, to_record, has_more=False)
 
     def _is_unsteady(self, ttl_seconds: int) -> bool:
-        """Return whether the last term may have been too short for a record of such a lease."""
+        """Return whether the previous term may have been too short to record a lease with this TTL."""
         return self._last_term_seconds < 2 * _recorded_after(ttl_seconds)
 
     def _next_record(self, ttl_seconds: int, now: float) -> float:
-        """Return when to record a lease that stays silent."""
+        """Return when to record the remaining TTL of a lease that is not renewed."""
         seconds = _recorded_after(ttl_seconds)
         if self._is_unsteady(ttl_seconds):
             seconds = min(seconds, max(now - self._began_at, MIN_RECORDED_AFTER_SECONDS))
         return now + seconds
 
     def _wait(self, lease: int, record_at: float) -> None:
-        """Let a lease wait for what is due first."""
+        """Schedule a lease for its expiry or `record_at`, whichever is earlier."""
         end = self._ends[lease]
         slot = max(int(min(end, record_at) / SLOT_SECONDS), self._slot)
         waiting = self._slots.get(slot)

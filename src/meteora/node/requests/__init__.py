@@ -1,1 +1,1 @@
-"""The writes, reads and scans that wait for one node."""
+"""A node's pending writes, reads and scans."""

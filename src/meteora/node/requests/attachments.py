@@ -1,6 +1,6 @@
 """The leases to which committed, unapplied entries may attach keys.
 
-All renewals share one search, so each entry is decoded once. One turn of the event loop decodes `STEP_BYTES`.
+All renewals share one search, so each entry is decoded once. One event loop iteration decodes about `STEP_BYTES`.
 """
 
 import asyncio

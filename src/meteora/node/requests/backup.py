@@ -1,4 +1,4 @@
-"""From a scan of everything to the pieces of a backup file."""
+"""Streaming of a full state scan as a backup file."""
 
 import asyncio
 from collections.abc import AsyncGenerator
@@ -14,14 +14,14 @@ from meteora.state.users import META_KEY, with_secret
 
 
 class Piece(NamedTuple):
-    """Bytes of the file, and how many records were in all that was made so far."""
+    """A chunk of the backup file, with the number of records written so far."""
 
     data: bytes
     records: int
 
 
 async def backup_pieces(scan: StateScan, cluster_id: int, node_id: int) -> AsyncGenerator[Piece, None]:
-    """The backup file of `scan`, piece by piece; one or two of them are in memory. Raises as `StateScan.page` does."""
+    """Yield the backup file in chunks, with at most two in memory. See `StateScan.page` for errors."""
     backup = _Backup()
     yield Piece(backup.writer.begin(new_header(cluster_id, node_id)), 0)
     while (piece := await scan.page(backup.add)) is not None:
@@ -30,7 +30,7 @@ async def backup_pieces(scan: StateScan, cluster_id: int, node_id: int) -> Async
 
 
 async def sealed_pieces(scan: StateScan, cluster_id: int, node_id: int) -> AsyncGenerator[bytes, None]:
-    """The same file with the seal that etcd's clients expect. Its last digest is a piece of its own."""
+    """Yield the backup file with the SHA-256 trailer that etcd clients expect, the digest as its own chunk."""
     digest, size_bytes = sha256(), 0
     async with aclosing(backup_pieces(scan, cluster_id, node_id)) as pieces:
         async for data, _ in pieces:
@@ -44,7 +44,7 @@ async def sealed_pieces(scan: StateScan, cluster_id: int, node_id: int) -> Async
 
 
 class _Backup:
-    """One that is being made. The position of the state is among its records: it is known once they are read."""
+    """A backup in progress. The applied position is one of the records, so it is known only after the scan."""
 
     def __init__(self) -> None:
         self.writer = BackupWriter()
@@ -54,7 +54,7 @@ class _Backup:
         if not pairs:
             return None
         self._position = next((value for key, value in pairs if key == APPLIED_KEY), self._position)
-        # The running cluster must not take a node with this file for a member.
+        # Strip the secret, so that the running cluster can't mistake a restored node for a member.
         without = [(key, with_secret(value, b"") if key == META_KEY else value) for key, value in pairs]
         return Piece(self.writer.add(without), self.writer.records)
 

@@ -1,11 +1,11 @@
-"""Barriers: small proposals that tell a lost write from a slow one.
+"""Barriers: small proposals that distinguish a lost write from a slow one.
 
-A timer can't tell them apart, and a slow link collapses if every late write crosses it again. Leaders also drop
-proposals without a reply. But the stream to the leader and its log keep the order of a node's proposals. So the node
-sends a barrier after its late writes. When it applies the barrier, each earlier write is either applied or lost.
+A timeout can't distinguish them, and resending every late write would overload a slow link. Leaders also drop proposals
+silently. But the stream to the leader and the log preserve the order of a node's proposals. So the node sends a barrier
+after its late writes. Once it applies the barrier, each earlier write is either applied or lost.
 
-A barrier deletes a key that does not exist, so leaders of every release accept it, and it makes no revision. A wrong
-conclusion only costs a duplicate, which the state machine ignores.
+A barrier deletes a nonexistent key, so leaders of every release accept it, and it creates no revision. A false positive
+only costs a duplicate, which the state machine ignores.
 """
 
 import math
@@ -17,14 +17,14 @@ from meteora.state.command import Command, CommandKind
 from meteora.state.result import Applied
 
 MAX_BARRIERS: Final = 256
-"""Barriers in flight that the node still recognizes."""
+"""Maximum in-flight barriers that the node tracks."""
 
 
 class Barriers:
-    """The barriers of one run of a node. Times are the event loop's, in seconds."""
+    """The barriers of one run of a node. Times are event loop times in seconds."""
 
     def __init__(self, run_id: int) -> None:
-        """`run_id` is random. It keeps the key apart from users' keys, and the numbers from those of other nodes."""
+        """Derive the key and numbers from the random `run_id`, to avoid collisions with users and other nodes."""
         self._key = b"\x00barrier %016x" % run_id
         self._number = run_id >> 1
         self.in_flight: deque[tuple[int, float]] = deque(maxlen=MAX_BARRIERS)

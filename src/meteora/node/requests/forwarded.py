@@ -1,7 +1,7 @@
-"""Forwarded proposals of followers, before they are in the log of this leader.
+"""The leader's queue of proposals that followers have forwarded.
 
-Rule: the leader appends none that could not be applied, as it would stop every replica (`meteora.state.proposals`).
-The leader drops it and logs that. Its sender sends it again, and tells its client that the outcome is unknown.
+The leader drops and logs any proposal that can't be applied, because it would stop every replica
+(`meteora.state.proposals`). The sender retries, and eventually reports an unknown outcome to its client.
 """
 
 from collections.abc import Callable
@@ -11,26 +11,26 @@ from meteora.raft import Entry, EntryKind, Message
 from meteora.state.proposals import refusal_of
 
 MAX_FORWARDED_BYTES = 64 << 20
-"""Of proposals that followers sent and that wait to be appended; beyond, they are dropped, and sent again by them."""
+"""Maximum bytes of queued forwarded proposals. The leader drops the excess, and followers resend it."""
 
 TOLD_AGAIN_SECONDS = 60.0
-"""Between two lines about one member whose proposals are refused."""
+"""Minimum seconds between warnings about one member's rejected proposals."""
 
 _log = get_logger("node")
 
 
 class ForwardedProposals:
-    """Those that wait."""
+    """Forwarded proposals that wait to be appended."""
 
     def __init__(self, clock: Callable[[], float]) -> None:
-        """`clock` in seconds, from anywhere."""
+        """Rate-limit warnings with `clock`, which returns seconds from any origin."""
         self.waiting: list[bytes] = []
         """Batches of commands, oldest first."""
         self._bytes = 0
         self._refusals = OnceLog(_log, again_after_seconds=TOLD_AGAIN_SECONDS, clock=clock)
 
     def add(self, message: Message, level: int) -> None:
-        """A follower has sent these. `level` is the feature level of the cluster."""
+        """Queue a follower's valid proposals if they fit. `level` is the cluster's feature level."""
         for entry in message.entries:
             size_bytes = len(entry.data)
             if self._bytes + size_bytes <= MAX_FORWARDED_BYTES and self._is_applicable(entry, message.sender, level):
@@ -38,7 +38,7 @@ class ForwardedProposals:
                 self._bytes += size_bytes
 
     def take(self) -> list[bytes]:
-        """All that wait; none do any more."""
+        """Remove and return all queued proposals."""
         taken, self.waiting, self._bytes = self.waiting, [], 0
         return taken
 

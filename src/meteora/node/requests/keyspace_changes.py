@@ -1,4 +1,4 @@
-"""Changes of the keyspace with revisions: transactions, leases, compaction, and what is copied from other stores."""
+"""Writes to the versioned keyspace: transactions, leases, compaction, and copies from other stores."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -25,10 +25,12 @@ from meteora.state.reclaiming import deletion_fits
 from meteora.state.result import WriteResult
 
 SMALL_DELETION_BYTES: Final = 1 << 20
-"""History of a delete that is accepted however full a disk is."""
+"""Bytes of history that a delete may create regardless of free disk space."""
 
 MAX_TRANSACTION_BYTES: Final = HIGHEST_MAX_REQUEST_BYTES + MAX_KEY_BYTES
-"""Bytes of an encoded transaction or copy that members take from one another. Each part is longer than in a request."""
+"""Maximum bytes of an encoded transaction or copy that members accept from each other. Each operation is larger when
+encoded than in a request.
+"""
 
 _T = TypeVar("_T")
 
@@ -36,10 +38,10 @@ Written = asyncio.Future[WriteResult | None]
 
 
 class KeyspaceChanges:
-    """The door to them on one node.
+    """One node's interface for keyspace writes.
 
-    All raise as `Node.write`, and `ChangeRefused` below the feature level of revisions. A retry under the same request
-    id gets the first result.
+    The methods raise the errors of `Node.write`, and `ChangeRefused` if the feature level has no revisions. A retry
+    with the same request id gets the original result.
     """
 
     def __init__(
@@ -53,9 +55,10 @@ class KeyspaceChanges:
         read: Callable[..., Awaitable[Any]],
         space: SpaceMonitor,
     ) -> None:
-        """`write_own` applies a command under a request id of the node, `report` reads what applying it gave.
+        """Store the node's callbacks.
 
-        `read` runs a query on this node's state before a write.
+        `write_own` applies a command with a request id that the node assigns. `report` reads the result of an applied
+        command. `read` queries the local state before a write.
         """
         self._write = write
         self._write_own = write_own
@@ -74,9 +77,9 @@ class KeyspaceChanges:
         *,
         uses_reserve: bool = False,
     ) -> Written:
-        """Apply a transaction. The future ends as that of `Node.write`; if its result is None, that may be `kept`.
+        """Apply a transaction like `Node.write`. If the future yields None, `kept` may have the result.
 
-        With `uses_reserve`, a full store takes it while the reserve lasts, unless it deletes a range.
+        With `uses_reserve`, a full store accepts the transaction while the reserve lasts, unless it deletes a range.
         """
         reach = Reach(transaction)
         if reach.deleted_ranges:
@@ -109,14 +112,14 @@ class KeyspaceChanges:
     ) -> WriteResult | None:
         now = asyncio.get_running_loop().time
         left_seconds = deadline - now()
-        # The check is a long read, which goes on as long as its caller waits.
+        # The check is a long-running read that can outlast the deadline, so its time is not charged to the write.
         await self._ensure_history_fits(reach.deleted_ranges, deadline, request_id, client)
         return await self._begin_transaction(transaction, reach, now() + left_seconds, request_id, client)
 
     async def _ensure_history_fits(
         self, ranges: list[tuple[bytes, bytes]], deadline: float, request_id: RequestId | None, client: Client
     ) -> None:
-        """Refuse a delete whose history would fill a disk: its node would stop, and again at each start."""
+        """Reject a delete whose history would fill a disk. That node would fail, and again on every restart."""
         fullest = self._space.fullest_disk()
         if fullest is None:
             return
@@ -167,7 +170,7 @@ class KeyspaceChanges:
         *,
         uses_reserve: bool = False,
     ) -> WriteResult:
-        """Begin a lease. With `uses_reserve`, a full store does so while the reserve lasts."""
+        """Grant a lease. With `uses_reserve`, a full store accepts the grant while the reserve lasts."""
         needs_room = not (uses_reserve and self._space.has_reserve)
         value = Grant(lease, ttl_seconds).encode()
         return await self.write(
@@ -175,8 +178,8 @@ class KeyspaceChanges:
         )
 
     def begin_grant(self, lease: int, ttl_seconds: int, deadline: float, client: Client = None) -> None:
-        """Begin a lease, unless it exists, ahead of the client's next write. That write fails if there is no lease."""
-        # The write meets the same obstacle, and its error tells whether an earlier attempt may have been applied.
+        """Queue a lease grant ahead of the client's next write. That write fails if the lease is missing."""
+        # The write hits the same error, and reports whether an earlier attempt may have been applied.
         with suppress(NoRoom, NotApplied, Overloaded):
             self._ensure_taken(None, needs_room=True)
             self._begin(CommandKind.GRANT_LEASE, Grant(lease, ttl_seconds).encode(), deadline, None, client=client)
@@ -184,7 +187,7 @@ class KeyspaceChanges:
     async def revoke_lease(
         self, lease: int, deadline: float, request_id: RequestId | None = None, client: Client = None
     ) -> WriteResult:
-        """End a lease and delete its keys."""
+        """Revoke a lease and delete its keys."""
         return await self.write(CommandKind.REVOKE_LEASE, encode_revocation(lease), deadline, request_id, client=client)
 
     async def copy(
@@ -194,7 +197,7 @@ class KeyspaceChanges:
         request_id: RequestId | None = None,
         client: Client = None,
     ) -> WriteResult:
-        """Take over what another store has, in which `problem` finds nothing."""
+        """Import data from another store. The caller must have validated it with `problem`."""
         kind = CommandKind.COPY_KEYS if isinstance(copied, CopiedKeys) else CommandKind.COPY_REVISIONS
         return await self.write(kind, copied.encode(), deadline, request_id, needs_room=True, client=client)
 
@@ -208,7 +211,7 @@ class KeyspaceChanges:
         needs_room: bool = False,
         client: Client = None,
     ) -> WriteResult:
-        """Apply any command that has revisions."""
+        """Apply a command that requires the feature level of revisions, and return its result."""
         self._ensure_taken(request_id, needs_room=needs_room)
         result = await self._begin(kind, value, deadline, request_id, client=client)
         if result is None and request_id is not None:
@@ -217,7 +220,7 @@ class KeyspaceChanges:
 
 
 def _kind_of(reach: Reach) -> CommandKind:
-    """Return the kind that has an entry of its own, if a transaction can be too much work for the event loop."""
+    """Return the command kind. A transaction that could block the event loop gets its own entry."""
     may_be_long = bool(reach.ranges or reach.read_values) or len(reach.keys) > LONG_KEYS
     return CommandKind.RANGE_TRANSACTION if may_be_long else CommandKind.TRANSACTION
 

@@ -1,4 +1,4 @@
-"""Alarms that programs raise, and end, through the log: all members refuse puts while there is one."""
+"""Alarms that clients raise and clear through the log. All members reject puts while one is active."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -9,7 +9,7 @@ from meteora.state.command import CommandKind, RequestId
 
 
 class RaisedAlarms:
-    """The door to them on one node. `meteora.node.disk.disk_space` lists them with those that nodes raise."""
+    """The interface for client-raised alarms. `meteora.node.disk.disk_space` lists them with measured ones."""
 
     def __init__(
         self,
@@ -17,24 +17,21 @@ class RaisedAlarms:
         catch_up: Callable[[float], Awaitable[None]],
         lifecycle: Lifecycle,
     ) -> None:
-        """`write` applies a command with this value before a deadline, in the event loop's time.
-
-        For `catch_up` see `Node`.
-        """
+        """Store the callbacks: `write` is `KeyspaceChanges.write`, and `catch_up` is `Node.catch_up`."""
         self._write = write
         self._catch_up = catch_up
         self._lifecycle = lifecycle
 
     async def change(self, change: AlarmChange, deadline: float) -> None:
-        """Raise or end an alarm. When this returns, it holds on this node. Raises as `KeyspaceChanges` does."""
+        """Raise or clear an alarm, and wait until that takes effect locally. See `KeyspaceChanges` for errors."""
         await self._write(CommandKind.SET_ALARM, change.encode(), deadline, None)
         await self._take_effect()
 
     async def learn(self, deadline: float) -> None:
-        """Wait until this node has all alarms that programs have raised and ended. Raises as `Node.catch_up` does."""
+        """Wait until all acknowledged alarm changes take effect locally. See `Node.catch_up` for errors."""
         await self._catch_up(deadline)
         await self._take_effect()
 
     async def _take_effect(self) -> None:
-        # The next tick looks at the alarms before it lets this go on.
+        # The next tick updates the alarms before this coroutine resumes.
         await self._lifecycle.next_tick()

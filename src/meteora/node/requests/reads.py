@@ -1,11 +1,12 @@
-"""Linearizable reads: all that wait share one round of ReadIndex (thesis 6.4).
+"""Linearizable reads, batched into ReadIndex rounds (Raft thesis, section 6.4).
 
-A read runs on this node's state once that has all entries that were committed when the read came in: those up to the
-read index. One question to the leader settles this index for all reads that wait; later reads wait for the next round.
-A question without an answer may be lost, so the node asks again, under a new context. Any answer counts, however late,
-for the reads that had come before its question. So reads go on where each answer takes longer than this timeout.
+A read runs on the local state once the node has applied the read index, which covers all entries committed before the
+read arrived. One request to the leader gets this index for all waiting reads. Later reads wait for the next round.
 
-`meteora.state.keyspace.reader` runs the reads. This module says when, and ends those that miss their deadline.
+A request may be lost, so the node retries after a timeout with a new context. Even a late response is valid for the
+reads that arrived before its request. So reads make progress when every response takes longer than the timeout.
+
+`meteora.state.keyspace.reader` runs the reads. This module schedules them and enforces their deadlines.
 """
 
 import asyncio
@@ -20,45 +21,45 @@ from meteora.state.keyspace.reader import KeyspaceQuery, PendingRead, claim_of
 T = TypeVar("T")
 
 MAX_PENDING_READS = 65_536
-"""Some hundred times what keeps a core busy; more would only wait longer."""
+"""Maximum pending reads: several hundred times the number that saturates a CPU core. More would only add latency."""
 
 LONG_KEY_BYTES = 1024
 MAX_LONG_KEYS_BYTES = 64 << 20
-"""Of the keys longer than that which wait: no less than the others may come to."""
+"""Maximum total bytes of pending keys longer than `LONG_KEY_BYTES`. Shorter keys can't add up to more."""
 
 _CONTEXT = struct.Struct(">QQQ")
 
 
 class ReadRounds:
-    """The reads of this node that are not answered yet.
+    """This node's pending reads.
 
-    A read first waits, then is in a round that is asked for, then is confirmed until its index is applied, and then
-    runs in its client's turn. A disk that does not answer holds nobody up beyond the deadline.
+    A read waits for a round to start, then for the read index, then for that index to be applied, and finally in the
+    fair queue. Deadlines are enforced even if the disk hangs.
     """
 
     def __init__(
         self, loop: asyncio.AbstractEventLoop, node_id: int, run_id: int, running: Collection[PendingRead]
     ) -> None:
-        """`run_id` is new at every start, so that no context is ever used twice. `running` is the reader's."""
+        """Use `run_id` to keep contexts unique across restarts. `running` has the reader's active reads."""
         self._running = running
         self._loop = loop
         self._node_id = node_id
         self._run_id = run_id
         self.rounds = 0
-        """How many were asked for."""
+        """The number of rounds started."""
         self._waiting: list[PendingRead] = []
         self._asked: dict[bytes, list[PendingRead]] = {}
-        """The reads of the rounds without an answer, by the context of the question; oldest first."""
+        """The reads of unconfirmed rounds by ReadIndex context, oldest first."""
         self._asked_at = 0.0
         self._is_answer_due = False
-        """Whether the last question may yet be answered in good time."""
+        """Whether the last ReadIndex request is outstanding and has not timed out."""
         self._confirmed: list[tuple[int, list[PendingRead]]] = []
         self._due = FairQueue(claim_of)
         """The reads whose index is applied."""
         self._confirmations: list[tuple[int, asyncio.Future[int]]] = []
         """The futures of `add_confirmation`, each with the number of its round."""
         self._count = 0
-        """The number of reads that don't run yet."""
+        """The number of reads that have not started running."""
         self._held_reads = Holdings(lambda: [(read.client, 1) for read in self._all()])
         self._held_key_bytes = Holdings(lambda: [(read.client, len(read.key)) for read in self._all()])
         self._long_keys_bytes = 0
@@ -86,16 +87,16 @@ class ReadRounds:
         return self._queue(b"", query, deadline, serializable, client)
 
     def add_own(self, deadline: float) -> asyncio.Future[Any]:
-        """Queue a read of no key that the node itself needs, however many are pending."""
+        """Queue an internal read without a key, exempt from the limit on pending reads."""
         result = self._loop.create_future()
         self._waiting.append(PendingRead(b"", None, deadline, result))
         self._count += 1
         return result
 
     def add_confirmation(self, deadline: float, client: Client = None) -> asyncio.Future[int]:
-        """Return the future of the next round's read index. It waits neither for that index, nor for other reads.
+        """Return a future for the next round's read index, without waiting for it to be applied.
 
-        Raises `Overloaded` as `add` does, but only for a client.
+        Raises `Overloaded` like `add`, but only if `client` is given.
         """
         index = self.add_own(deadline) if client is None else self._queue(b"", None, deadline, False, client)
         self._confirmations.append((self.rounds + 1, index))
@@ -119,7 +120,7 @@ class ReadRounds:
         return result
 
     def _count_long_key(self, read: PendingRead) -> None:
-        """Raises `Overloaded` if too many are pending."""
+        """Account for a long key until its read completes. Raises `Overloaded` above the limit."""
         size_bytes = len(read.key)
         total_bytes = self._long_keys_bytes + size_bytes
         if total_bytes > MAX_LONG_KEYS_BYTES and not self._held_key_bytes.admit(
@@ -140,11 +141,11 @@ class ReadRounds:
 
     @property
     def wants_round(self) -> bool:
-        """Whether reads wait, and the leader has to be asked for them."""
+        """Whether waiting reads need a new ReadIndex request."""
         return not self._is_answer_due and bool(self._waiting or self._asked)
 
     def begin_round(self, now: float) -> bytes:
-        """All that wait are in this round: the context to ask the leader with."""
+        """Start a round with all waiting reads, and return its ReadIndex context."""
         self.rounds += 1
         context = _CONTEXT.pack(self._node_id, self._run_id, self.rounds)
         self._asked[context], self._waiting = self._waiting, []
@@ -153,7 +154,7 @@ class ReadRounds:
         return context
 
     def confirm(self, context: bytes, index: int) -> None:
-        """The reads of this round, and of those before, may be answered once `index` is applied."""
+        """Set the read index for the reads of this round and all earlier rounds."""
         if context not in self._asked:
             return
         for asked in [*self._asked]:
@@ -174,7 +175,7 @@ class ReadRounds:
         self._confirmations = [each for each in self._confirmations if not each[1].done()]
 
     def _forget_empty_rounds(self) -> None:
-        """Forget the rounds whose answer nobody waits for."""
+        """Drop the oldest rounds while they have no reads."""
         for context in [*self._asked]:
             if self._asked[context]:
                 return
@@ -182,12 +183,15 @@ class ReadRounds:
         self._is_answer_due = False
 
     def ask_again(self, not_since: float) -> None:
-        """Want another round if the last one was asked for at `not_since` or before."""
+        """Allow a new round if the last one started at or before `not_since`."""
         if self._asked_at <= not_since:
             self._is_answer_due = False
 
     def release(self, applied: int, run: Callable[[list[PendingRead]], list[PendingRead]]) -> bool:
-        """Pass the reads whose index is applied to `run`. Keep those that it returns, and return whether it did."""
+        """Pass the reads whose index is applied to `run`, which returns those it has not started.
+
+        Return whether any of them remain queued.
+        """
         if self._confirmed:
             for index, reads in self._confirmed:
                 if index <= applied:
@@ -201,13 +205,13 @@ class ReadRounds:
         return self._due.count > 0
 
     def extend_long(self, deadline: float) -> None:
-        """Let the long reads go on until `deadline` at least, because they make progress, one after another."""
+        """Extend long-running reads to at least `deadline`, because their queue is making progress."""
         for read in self._running:
             if read.is_long:
                 read.deadline = max(read.deadline, deadline)
 
     def expire(self, now: float, why: str) -> None:
-        """Answer the reads that are past their deadline, and drop those whose caller has gone."""
+        """Fail the reads that are past their deadline, and drop cancelled ones."""
         _alive(self._running, now, "the disk did not respond in time", NotRead)
         self._expire_queued(now, why)
 
@@ -228,7 +232,7 @@ class ReadRounds:
         return alive
 
     def give_up_all(self, why: str) -> None:
-        """Answer all reads: the node stops."""
+        """Fail all reads because the node is stopping."""
         _alive(self._running, float("inf"), why)
         self._expire_queued(float("inf"), why)
 

@@ -1,12 +1,12 @@
-"""The moment at which a node's copy of the users may judge a write: it has all changes acknowledged before the write.
+"""Freshness of permissions: authorizing a write requires all permission changes acknowledged before it.
 
-A round of ReadIndex proves that. It needs only those entries applied that change a right, so a long delete holds up
-no renewal of a lease.
+A ReadIndex round guarantees that. Only the entries that change permissions must be applied, so a large delete does not
+delay lease renewals.
 
-A leader needs no round for a write that it queues at once. It knows all changes up to its own term, and an entry that
-it appends after a later leader's change is never committed. Only the node's own retry could bring such a write to the
-later leader. So a node that ceases to lead hands on no write until it has caught up, and gives up the writes of its
-term if a right has changed since.
+A leader needs no round for a write that it queues immediately. It knows all changes up to its own term, and an entry
+that it appends after a later leader's change is never committed. Only the node's own retry could deliver such a write
+to the later leader. So a node that loses leadership forwards no writes until it has caught up. It fails the writes from
+its term if permissions have changed since.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ _OUTDATED: Final = "this node lost leadership, and users or roles have changed s
 
 
 class Rights:
-    """Tells whether the users of one node are recent enough. Deadlines are in the event loop's time, in seconds."""
+    """The check that one node's permissions are up to date. Deadlines are event loop times in seconds."""
 
     def __init__(
         self, raw: RawNode, state_machine: StateMachine, lifecycle: Lifecycle, reads: ReadRounds, writes: PendingWrites
@@ -46,28 +46,28 @@ class Rights:
         self._attachments = Attachments(raw)
         self._searched_index = 0
         self._change_index = 0
-        """The last entry up to `_searched_index` that is known to change a right."""
+        """The last entry up to `_searched_index` that is known to change permissions."""
         self._term = 0
-        """The term that this node leads, once it has judged a write without a round; else 0."""
+        """The term in which this leader has authorized a write without a ReadIndex round; otherwise 0."""
         self.holds_writes = False
-        """Whether no write may be handed on, because this node has led and not yet caught up."""
+        """Whether writes are held back because this node lost leadership and has not caught up."""
 
     def are_known_as_leader(self) -> bool:
-        """Return whether this node may judge a write without a round. Queue the write before any `await`."""
+        """Return whether a write can be authorized without ReadIndex. If so, queue it before any `await`."""
         if self.holds_writes or not self._knows_its_term():
             return False
         self._term = self._raw.term
         return True
 
     def _knows_its_term(self) -> bool:
-        """Return whether this node leads, and has applied all committed changes of rights up to its term."""
+        """Return whether this node is the leader and has applied all committed permission changes."""
         raw = self._raw
         return raw.leads and self._state_machine.applied_term == raw.term and self._are_applied(raw.commit_index)
 
     async def confirm(self, deadline: float, client: Client) -> bool:
-        """Wait until the users have all changes that were acknowledged before the call. Raises as `Node.get`.
+        """Wait until all permission changes acknowledged before the call are applied.
 
-        Return whether the keys have all such changes, too.
+        Return whether all other writes up to the read index are applied too. See `Node.get` for errors.
         """
         self._lifecycle.ensure_running()
         self._lifecycle.wake()
@@ -98,9 +98,10 @@ class Rights:
         return self._attachments.are_applied(lease, index, applied) and self._are_applied(index)
 
     async def have_revision(self, revision: int, deadline: float) -> bool:
-        """Return whether the users have a revision, before this node renews leases. Wait for no other entries.
+        """Return whether the auth revision equals `revision`, before this node renews leases.
 
-        A leader needs no round for that: if it was deposed, its renewals have no effect.
+        A leader first waits for an entry of its term and for committed permission changes. It needs no ReadIndex round,
+        because a deposed leader's renewals have no effect.
         """
         while self._raw.leads and not self._knows_its_term():
             self._lifecycle.ensure_running()
@@ -110,7 +111,7 @@ class Rights:
         return self._state_machine.users.revision == revision
 
     def _are_applied(self, index: int) -> bool:
-        """Return whether all changes of rights up to a committed index are known to be applied."""
+        """Return whether all permission changes up to a committed index are known to be applied."""
         applied = self._state_machine.applied_index
         if applied >= index:
             return True
@@ -124,7 +125,7 @@ class Rights:
         return self._change_index <= applied
 
     def check_leadership(self) -> None:
-        """Hold the writes if this node has just ceased to lead. Call it in each pass, before proposing and applying."""
+        """Hold writes if this node just lost leadership. Call this in each pass before proposing and applying."""
         if not self._term or (self._raw.leads and self._raw.term == self._term):
             return
         self._term = 0
@@ -141,7 +142,7 @@ class Rights:
 
 
 def changes_rights(entry: Entry) -> bool:
-    """Return whether an entry changes more of the users than their tokens. Most entries need no decoding."""
+    """Return whether an entry changes auth data other than tokens. Most entries need no decoding."""
     if entry.kind is not EntryKind.COMMAND or not has_kind(entry.data, CommandKind.CHANGE_USERS):
         return False
     try:

@@ -1,7 +1,7 @@
-"""Scans of the whole state, for backups and exports: one at a time.
+"""Full state scans for backups and exports, one at a time.
 
-A scan keeps RocksDB from removing old data, and takes half a core. Two scans would take twice of both.
-Damage that a scan finds stops the node, as in any other read.
+A scan keeps RocksDB from removing old data and uses half a CPU core, and concurrent scans would multiply both costs.
+Corruption found by a scan stops the node, as in any other read.
 """
 
 import math
@@ -23,7 +23,7 @@ _T = TypeVar("_T")
 
 
 class Scans:
-    """Allows one scan at a time, and begins it once the state is new enough."""
+    """The scheduler that allows one scan at a time and starts it once the state is up to date."""
 
     def __init__(
         self,
@@ -31,23 +31,23 @@ class Scans:
         catch_up: Callable[[float], Awaitable[None]],
         fail: Callable[[Exception], None],
     ) -> None:
-        """`catch_up` and `fail` are those of the `Node`."""
+        """Store the callbacks `Node.catch_up` and `Node.fail`."""
         self._fail = fail
         self._state_machine = state_machine
         self._catch_up = catch_up
         self.is_busy = False
-        """Whether a scan is under way."""
+        """Whether a scan is in progress."""
 
     def estimated_records(self) -> int:
-        """Return about how many records a scan of everything has."""
+        """Return the estimated number of records in a full scan."""
         return self._state_machine.database.estimated_records()
 
     def everything(self, deadline: float, *, serializable: bool) -> AbstractAsyncContextManager[StateScan]:
-        """Scan all records, of whatever kind. They have all writes that were acknowledged before the call.
+        """Scan the records of all kinds, including all writes acknowledged before the call.
 
-        With `serializable` they are those of this node, and may be older. The scan has to begin before the deadline, in
-        the event loop's time. Raises `Overloaded` during another scan. Raises `NotApplied` if there is no leader, or if
-        the state is replaced or the node stops before the end.
+        With `serializable`, scan the local, possibly stale state. The deadline (event loop time) applies only to the
+        start of the scan. Raises `Overloaded` during another scan. Raises `NotApplied` if there is no leader, or if the
+        state is replaced or the node stops during the scan.
         """
         return self._opened(self._state_machine.database.scan, deadline, serializable=serializable)
 
@@ -60,18 +60,19 @@ class Scans:
         revision: int = 0,
         leased: LeasedKeys | None = None,
     ) -> AbstractAsyncContextManager[StateScan]:
-        """Scan the keys that begin with `prefix`, and their values, as `Values` does. Else as `everything`."""
+        """Scan the keys with `prefix` and their values (see `Values`). Otherwise like `everything`."""
         scan = partial(self._state_machine.database.scan_values, prefix, revision, leased)
         return self._opened(scan, deadline, serializable=serializable)
 
     def derived(self, derive: Derive) -> AbstractAsyncContextManager[StateScan]:
-        """Scan the bytes that a function makes of the state as this node has it. Else as `everything`."""
+        """Scan the bytes that `derive` produces from the local state. Otherwise like `everything`."""
         return self._opened(partial(self._state_machine.database.scan_derived, derive), math.inf, serializable=True)
 
     async def page(self, read: Callable[[View, Revisions, Callable[[], None]], _T]) -> _T:
-        """Return the result of a short part of long work, from the thread of scans; it may run beside a scan.
+        """Run one short step of a long job on the scan thread, even during a scan, and return its result.
 
-        `read` calls its last argument after each record. Raises `NotApplied` as `everything`.
+        `read` must call its last argument after each record. Raises `NotApplied` if the state is replaced or the node
+        stops.
         """
         with self._stopping_at_damage():
             result = await self._state_machine.database.read_history(read)

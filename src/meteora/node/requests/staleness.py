@@ -1,10 +1,10 @@
-"""Stale reads, and how old a node's state may be.
+"""Stale reads, and the upper bound on the age of a node's state.
 
-A linearizable read that is answered proves that the state has all writes that were acknowledged anywhere before the
-read began (`meteora.node.requests.reads`). So a node regularly makes a linearizable read of no key: a probe. Heartbeats
-prove less: their sender may have been deposed without knowing it, and they commit no more than the follower has.
+A completed linearizable read proves that the state has all writes acknowledged anywhere before the read started
+(`meteora.node.requests.reads`). So a node periodically sends a probe: a linearizable read without a key. Heartbeats
+prove less: their sender may have been deposed unknowingly, and their commit index is capped at the follower's log.
 
-Rule: the stated age is never too low, whatever is lost or late on the way. It is too high by about `PROBE_SECONDS`.
+The reported age is never too low, even if messages are lost or delayed. It can be too high by about `PROBE_SECONDS`.
 """
 
 import asyncio
@@ -22,11 +22,13 @@ PROBE_SECONDS, BUSY_PROBE_SECONDS = 1.0, 0.02
 """Seconds between two probes, without and with stale reads. Each costs the leader a round of heartbeats."""
 
 BEHIND_SECONDS = 3.0
-"""The age from which a node catches up before it refuses a caller: it allows for one lost probe, and a late one."""
+"""State age in seconds above which a node catches up before it rejects a caller. This allows for one lost and one late
+probe.
+"""
 
 
 class AppliedState:
-    """The state of a node at one moment."""
+    """The applied index and freshness of a node's state at one point in time."""
 
     __slots__ = ("applied_index", "whole_until")
 
@@ -37,20 +39,20 @@ class AppliedState:
 
 
 class Staleness:
-    """The time up to which a node's state is known to be whole. Times are those of `NodeSettings.clock`, in seconds."""
+    """The time up to which a node's state is known to be current, in seconds of `NodeSettings.clock`."""
 
     def __init__(self) -> None:
         self.whole_until: float | None = None
         """The state has all writes that were acknowledged before this time. None: not known."""
         self.is_behind = True
-        """Whether the state may lack writes that were acknowledged longer than `BEHIND_SECONDS` ago: after a start, and
-        while the node has no contact with the leader, or catches up. After a pause it is false for a moment, so nothing
-        may be granted because of it."""
+        """Whether the state may lack writes acknowledged more than `BEHIND_SECONDS` ago: after startup, without leader
+        contact, or during catch-up. It is briefly false after a process pause, so never grant access based on it.
+        """
         self._probed_at = float("-inf")
         self._probe: asyncio.Future[bytes | None] | None = None
 
     def note_time(self, now: float) -> None:
-        """Update `is_behind`. Call this regularly: no event marks the absence of an answer."""
+        """Update `is_behind`. Call this periodically, because a missing response triggers no event."""
         self.is_behind = self.whole_until is None or now - self.whole_until > BEHIND_SECONDS
 
     def is_probe_due(self, now: float) -> bool:
@@ -59,7 +61,7 @@ class Staleness:
 
     @property
     def is_probing(self) -> bool:
-        """Whether a probe is under way."""
+        """Whether a probe is in flight."""
         return self._probe is not None and not self._probe.done()
 
     def begin(self, now: float, probe: asyncio.Future[bytes | None]) -> None:
@@ -75,7 +77,7 @@ class Staleness:
 
 
 class StaleReads:
-    """Reads of the state as this node has it. They wait for no other node."""
+    """Reads of the local state, which never wait for another node."""
 
     def __init__(
         self,
@@ -85,7 +87,7 @@ class StaleReads:
         *,
         clock: Callable[[], float],
     ) -> None:
-        """`clock`: see `NodeSettings.clock`."""
+        """Measure ages with `clock` (see `NodeSettings.clock`)."""
         self.staleness = Staleness()
         self._reads = reads
         self._state_machine = state_machine
@@ -95,9 +97,9 @@ class StaleReads:
         self._probe_at = 0.0
 
     def queue(self, key: bytes, deadline: float, client: Client = None) -> asyncio.Future[bytes | None]:
-        """Return the future of a value. Call `state` before the first of some reads, and `age_milliseconds` after each.
+        """Queue a stale read. Call `state` before a group of reads, and `age_milliseconds` after each read.
 
-        `deadline` is in the event loop's time. Raises `Overloaded`, or `NotApplied` if this node has stopped.
+        `deadline` is an event loop time. Raises `Overloaded`, or `NotApplied` if this node has stopped.
         """
         self._lifecycle.ensure_running()
         if self._loop.time() >= self._probe_at and not self.staleness.is_probing:
@@ -108,19 +110,20 @@ class StaleReads:
         return value
 
     def state(self) -> AppliedState:
-        """Return the state at this moment. A stale read that is queued later reads none that is older."""
+        """Return the current applied index and freshness. Reads queued later see at least this state."""
         return AppliedState(self._state_machine.applied_index, self.staleness.whole_until)
 
     def age_milliseconds(self, state: AppliedState) -> int | None:
-        """Return how old a value that was just read may be; None if that is not known. `state` is from before the read.
+        """Return the maximum age of a value that was just read, or None if unknown.
 
-        The value's state had all writes that were acknowledged longer ago than this, the time of the read included.
+        `state` must be from before the read. The value reflects all writes acknowledged longer ago than the age, which
+        includes the duration of the read.
         """
         whole_until = state.whole_until
         return None if whole_until is None else max(math.ceil((self._clock() - whole_until) * 1000), 0)
 
     def check(self, *, has_leader: bool) -> None:
-        """Find out how old the state may be, if that is due."""
+        """Update `Staleness.is_behind`, and send a probe if one is due."""
         now = self._clock()
         self.staleness.note_time(now)
         if has_leader and self.staleness.is_probe_due(now):
@@ -128,7 +131,7 @@ class StaleReads:
 
     def _probe(self) -> None:
         with suppress(Overloaded):
-            # An answer that comes later would not bring the node in touch.
+            # A later response would be too old to clear `is_behind`.
             probe = self._reads.add(b"", self._loop.time() + BEHIND_SECONDS)
             self.staleness.begin(self._clock(), probe)
             probe.add_done_callback(lambda _: self.staleness.note_time(self._clock()))

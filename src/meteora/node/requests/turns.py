@@ -1,7 +1,8 @@
 """The leader's queue of members that want to change users or roles.
 
-A change is applied only on the revision that it was decided on. Without turns, the member nearest to the leader would
-win every time. Turns only provide fairness: a change is just as safe without a turn, or after its turn has expired.
+A change applies only at the auth revision that it was based on. Without taking turns, the member nearest to the leader
+would win every race. Turns only provide fairness: a change is just as safe without a turn, or after its turn has
+expired.
 """
 
 import asyncio
@@ -12,7 +13,7 @@ TURN_SECONDS: Final = 2.0
 
 
 class Turns:
-    """One turn at a time, in the order of arrival."""
+    """A FIFO lock that one member holds at a time, for at most `TURN_SECONDS`."""
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
@@ -20,7 +21,7 @@ class Turns:
         self._holder = 0
 
     async def take(self, node_id: int) -> None:
-        """Wait until a member has the turn. A member that still has one goes to the end of the queue."""
+        """Wait for a member's turn. If the member is the current holder, it moves to the end of the queue."""
         self.end(node_id)
         await self._lock.acquire()
         self._holder = node_id

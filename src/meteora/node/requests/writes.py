@@ -1,17 +1,17 @@
-"""Writes from the caller's `await` to the entry that applies them.
+"""Pending writes, from submission until their entry is applied.
 
-A write waits in the queue. The node hands it on together with all other writes that wait: it appends them, or sends
-them to the leader. The caller gets the result when *this* node applies the command, whichever node led. A write can get
-lost on the way. The node then sends it again under the same request id: to a new leader, or after a barrier has shown
-the loss (`meteora.node.requests.barriers`). The state machine applies it once.
+The node proposes queued writes in batches: it appends them, or forwards them to the leader. The caller gets the result
+when *this* node applies the command, whichever node was the leader. A proposal can get lost. The node resends it with
+the same request id after a leader change, or after a barrier has shown the loss (`meteora.node.requests.barriers`). The
+state machine applies it only once.
 
-A write without an answer was certainly not applied if it was never handed on. Else its outcome is unknown.
+A write that times out was certainly not applied if it was never proposed. Otherwise its outcome is unknown.
 
-The log and the links to the peers keep the order of their entries. So a node hands on only `MAX_IN_FLIGHT_BYTES` at a
-time. The other writes stay in the queue, where clients take turns. A write whose caller has gone counts until it is
-applied or lost, so that timeouts can't build a backlog on a slow link.
+The log and the peer connections are FIFO, so a node limits its proposals to about `MAX_IN_FLIGHT_BYTES`. Other writes
+stay in the queue, which is fair among clients. An abandoned write counts as in flight until it is applied or lost, so
+that timeouts can't build a backlog on a slow link.
 
-Bounds: `MAX_PENDING_WRITES` and `MAX_PENDING_BYTES`, each with the reserve of `meteora.fairness`.
+Limits: `MAX_PENDING_WRITES` and `MAX_PENDING_BYTES`, each with the reserve of `meteora.fairness`.
 """
 
 import asyncio
@@ -28,23 +28,25 @@ from meteora.state.result import Applied, Outcome, WriteResult
 from meteora.state.sessions import MAX_WINDOW
 
 MAX_PENDING_WRITES = 16_384
-"""Some hundred times as many as keep the disk busy. More would only wait longer."""
+"""Maximum pending writes: several hundred times the number that saturates the disk. More would only add latency."""
 
 MAX_PENDING_BYTES = 64 << 20
-"""Bytes of encoded commands."""
+"""Maximum bytes of encoded pending commands."""
 
 MAX_BATCH_BYTES = 1 << 20
-"""Bytes of commands that are handed on at once. One message carries them, and applying them holds up the loop."""
+"""Bytes of commands per proposal. One message carries them, and applying them blocks the event loop."""
 
 MAX_IN_FLIGHT_BYTES = 4 * MAX_BATCH_BYTES
-"""Bytes on their way from which no further entry follows. Four entries keep all busy: the link to the leader, its disk,
-the links to the followers, and their disks."""
+"""In-flight bytes at which the node stops proposing. Four batches fill the pipeline: the link to the leader, its disk,
+the links to the followers, and their disks.
+"""
 
 ENTRY_COST_BYTES = 16 << 10
-"""Extra cost of a write that needs an entry of its own, in the queue and on its way. Without it, a client with many
-such writes would fill the log ahead of all others."""
+"""Extra bytes charged, in the queue and in flight, to a write that needs its own entry. Otherwise a client with many
+such writes would fill the log ahead of other clients.
+"""
 
-# Half the time of a named tuple's own constructor.
+# Twice as fast as a named tuple's own constructor.
 _new = tuple.__new__
 
 # Indexes of `Command` fields. Compiled code reads a tuple faster by index than by name.
@@ -81,13 +83,14 @@ class PendingWrite:
     ) -> None:
         self.command = command
         self.is_numbered = True
-        """Whether the command has its request id. The node numbers its own only when it hands them on, or a queued
-        flood would fill the session's window."""
+        """Whether the command has its request id. The node assigns its own ids only when it proposes a write, because a
+        long queue would otherwise fill the session window.
+        """
         self.client = client
         self.size_bytes = size_bytes
         self.cost_bytes = size_bytes + (ENTRY_COST_BYTES if command[_KIND] in ALONE else 0)
         self.deadline = deadline
-        """The event loop's time, in seconds."""
+        """The deadline as an event loop time, in seconds."""
         self.result = result
         self.retries: list[asyncio.Future[WriteResult | None]] | None = None
         """The futures of callers that sent the same write again."""
@@ -95,7 +98,7 @@ class PendingWrite:
         """When the write last left the queue, in the event loop's time; None if never."""
         self.is_queued = True
         self.has_missed_entry = False
-        """Whether the write was next in the queue, and did not fit the entry."""
+        """Whether the write has been first in the queue without fitting into the batch."""
 
     @property
     def is_awaited(self) -> bool:
@@ -117,11 +120,11 @@ class PendingWrite:
         for waiter in (self.result, *(self.retries or ())):
             if not waiter.done():
                 waiter.set_exception(error)
-                # A caller may have gone: then nobody reads the error, and asyncio would log it.
+                # Mark the exception as retrieved, or asyncio would log it if the caller is gone.
                 waiter.exception()
 
     def forget_gone(self) -> None:
-        """Drop the futures of callers that have gone."""
+        """Drop the futures of cancelled retries."""
         if self.retries:
             self.retries = [each for each in self.retries if not each.done()]
 
@@ -131,37 +134,37 @@ class PendingWrite:
 
 
 class PendingWrites:
-    """All writes of this node that wait for an answer."""
+    """This node's pending writes."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, run_id: int) -> None:
-        """`run_id` names this node's own session, for callers that have none; new at every start, never 0."""
+        """Use `run_id`, which is nonzero and new at every start, as the client id of writes that have none."""
         self._loop = loop
         self._run_id = run_id
         self._last_sequence = 0
         self._first_outstanding = 1
-        """Of this node's own session: no write below is pending."""
+        """The lowest sequence number in this node's own session that may be pending."""
         self._own: dict[int, PendingWrite] = {}
-        """By sequence: a write without a request id costs no pair of numbers."""
+        """Writes in this node's own session, keyed by sequence number alone to avoid allocating a tuple."""
         self._others: dict[tuple[int, int], PendingWrite] = {}
-        """By client id and sequence."""
+        """Writes with a client's request id, by client id and sequence number."""
         self._abandoned: dict[tuple[int, int], PendingWrite] = {}
         """Writes in flight that no caller waits for, by client id and sequence."""
         self._queue = FairQueue(_claim_of)
-        """A write that was answered meanwhile stays until its turn, or until the next `expire`."""
+        """Writes waiting to be proposed. A completed write stays until it is dequeued or `_fail` prunes the queue."""
         self._count = self._bytes = self._in_flight_bytes = 0
         self._held_writes = Holdings(lambda: [(write.client, 1) for write in self.pending()])
         self._held_bytes = Holdings(lambda: [(write.client, write.size_bytes) for write in self.pending()])
         self.refusal = ""
         """Why puts are refused; empty if they are accepted."""
         self.failed = 0
-        """Writes that were refused, or given up, while a caller waited."""
+        """The number of writes that were rejected, or failed while a caller was waiting."""
 
     def __len__(self) -> int:
         return self._count
 
     @property
     def has_queued(self) -> bool:
-        """Whether any write may wait to be handed on, and the writes on their way leave space for it."""
+        """Whether the queue is not empty and the in-flight limit allows another proposal."""
         return self._queue.count > 0 and self._in_flight_bytes < MAX_IN_FLIGHT_BYTES
 
     def add_own(
@@ -174,16 +177,16 @@ class PendingWrites:
         *,
         client: Client = None,
     ) -> asyncio.Future[WriteResult | None]:
-        """Queue a write without a request id: it gets one of this node. Else as `add`."""
+        """Queue a write like `add`, but let this node assign its request id."""
         command: Command = _new(Command, (kind, self._run_id, 0, 0, False, key, value, False, transaction))
         write = self._queued(command, deadline, client)
         write.is_numbered = False
         return write.result
 
     def add(self, command: Command, deadline: float, client: Client = None) -> asyncio.Future[WriteResult | None]:
-        """Queue a write. Return a future that is done when the write is applied.
+        """Queue a write, and return a future that completes when it is applied.
 
-        The same request again gets another future of the same write. If too much is pending, raises `Overloaded`, or
+        A duplicate request gets another future for the same write. If the queue is full, raises `Overloaded`, or
         `OutcomeUnknown` for a write that may have been sent before.
         """
         key = (command.client_id, command.sequence)
@@ -226,7 +229,7 @@ class PendingWrites:
         return Overloaded(f"{pending}: try again later")
 
     def ensure_room(self, *, is_retry: bool) -> None:
-        """Raise `NoRoom` while no put is taken, or `OutcomeUnknown` for a write that may have been sent before."""
+        """Raise `NoRoom` during a space alarm, or `OutcomeUnknown` if the write is a retry."""
         if self.refusal:
             raise self.no_room(self.refusal, is_retry=is_retry)
 
@@ -240,7 +243,7 @@ class PendingWrites:
         return NoRoom(f"{NO_ROOM}: {why}")
 
     def take_batches(self, now: float, max_entries: int) -> list[list[Command]]:
-        """Take the commands for one write to the log out of the queue, entry by entry. They count as handed on."""
+        """Dequeue the commands for one log write, grouped by entry, and mark them as in flight."""
         batches: list[list[Command]] = []
         size_bytes = taken = 0
         is_entry_closed = True
@@ -249,7 +252,7 @@ class PendingWrites:
             self._queue.arrange()
         for write in self._queue.in_order():
             if write.result.done() and not write.is_awaited:
-                # It is certainly not applied by this sending.
+                # No caller is waiting, so drop the write instead of proposing it.
                 taken += 1
                 self._forget(write)
                 continue
@@ -271,12 +274,12 @@ class PendingWrites:
             is_entry_closed = is_alone
         self._queue.remove_first(taken)
         if is_overtaken:
-            # It begins the next entry. Else one small write in each pass would keep it out of all.
+            # Start the next batch with the write that did not fit. Otherwise one small write per pass could starve it.
             self._queue.pin_first()
         return batches
 
     def _number(self, write: PendingWrite) -> bool:
-        """Give a write the next sequence. Return False if the session would forget one that may be sent again."""
+        """Assign the next sequence number to a write. Return False if the session window is full."""
         sequence, first = self._last_sequence + 1, self._first_outstanding
         if sequence - first >= MAX_WINDOW:
             return False
@@ -288,7 +291,7 @@ class PendingWrites:
         return True
 
     def applied(self, results: Iterable[Applied]) -> None:
-        """Answer those of the applied writes that callers of this node wait for."""
+        """Complete this node's pending writes that appear in `results`."""
         own, others, run_id = self._own, self._others, self._run_id
         abandoned = self._abandoned
         if not (own or others or abandoned):
@@ -306,7 +309,7 @@ class PendingWrites:
             elif outcome is Outcome.REFUSED:
                 write.fail(NotApplied("the write conflicts with a concurrent change: nothing was done, try again"))
             elif write.command[_KEEPS_RESULT] and result is not None and result.command_value != write.command[_VALUE]:
-                # Another node got another write under this request id. The caller reads the kept result.
+                # Another node received a different write with this request id. The caller reads the stored result.
                 write.answer(None)
             elif write.retries is None and not write.result.done():
                 write.result.set_result(result)
@@ -340,7 +343,7 @@ class PendingWrites:
             self._queue.add_first(late)
 
     def expire(self, now: float, why: str) -> None:
-        """Answer the writes whose deadline is over, and drop those whose callers have gone."""
+        """Fail the writes that are past their deadline, and drop cancelled ones."""
         self._held_writes.forget()
         self._held_bytes.forget()
         for write in self._others.values():
@@ -348,7 +351,7 @@ class PendingWrites:
         self._fail([write for write in self.pending() if write.deadline <= now or not write.is_awaited], why)
 
     def give_up(self, writes: Iterable[PendingWrite], why: str) -> None:
-        """Answer those of these writes that are still pending, and hand them on no more."""
+        """Fail the given writes if they are still pending, and never resend them."""
         chosen = set(writes)
         self._fail([write for write in self.pending() if write in chosen], why)
 
@@ -361,17 +364,17 @@ class PendingWrites:
             self._queue.keep(lambda write: write.is_awaited)
 
     def give_up_all(self, why: str) -> None:
-        """Answer all writes: the node stops."""
+        """Fail all writes because the node is stopping."""
         self.expire(float("inf"), why)
 
     def pending(self) -> list[PendingWrite]:
-        """Return all writes that have no answer."""
+        """Return all pending writes."""
         unnumbered = [write for write in self._queue.items() if not write.is_numbered]
         return [*self._own.values(), *unnumbered, *self._others.values()]
 
     def _forget(self, write: PendingWrite) -> None:
         client_id, sequence = write.command.client_id, write.command.sequence
-        # One that was answered before its turn is pending no more, and by now there may be the same request again.
+        # A write that completed while queued is no longer pending, and a retry may have reused its request id.
         if self._own.get(sequence) is write:
             del self._own[sequence]
             self._advance_first_outstanding()
@@ -398,7 +401,7 @@ def _claim_of(write: PendingWrite) -> tuple[Client, int]:
 
 
 def _is_same(command: Command, other: Command) -> bool:
-    """Return whether two commands are one write. Each attempt at a grant may choose another id for the lease."""
+    """Return whether two commands are the same write. Each attempt of a grant may pick a new lease id."""
     return command.kind is other.kind and (command.kind is CommandKind.GRANT_LEASE or command.value == other.value)
 
 
@@ -407,7 +410,7 @@ def _final_error(write: PendingWrite, why: str) -> RequestError:
 
 
 def unanswered(why: str, *, may_be_applied: bool) -> RequestError:
-    """Return the error for a write that got no answer because of `why`."""
+    """Return the error for a write that did not complete, with `why` as the reason."""
     if not may_be_applied:
         return NotApplied(f"{why}: the write was not applied, try again")
     return OutcomeUnknown(f"{why}: the write may have been applied, or may yet be; a retry with its request id is safe")

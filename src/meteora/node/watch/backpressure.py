@@ -1,7 +1,7 @@
-"""Lets watches that are behind catch up under heavy writes: the writes of clients wait for them, for a bounded share.
+"""Watch backpressure: briefly delays client writes so that lagging watches can catch up.
 
-Writes wait only for a stream whose client takes its pages promptly, and which hardly gains on them. They wait for at
-most half of the time. Raft's messages, keepalives, the expiry of leases and reads never wait.
+Writes wait only for a stream whose client reads promptly but is barely catching up. They are held for at most half of
+the time. Raft messages, keepalives, lease expiry and reads never wait.
 """
 
 import asyncio
@@ -9,13 +9,13 @@ from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 PROMPT_SECONDS: Final = 0.25
-"""Seconds in which a client takes a page of history, unless it is slow."""
+"""Seconds within which a client must consume a history page to count as prompt."""
 
 HOLD_SECONDS: Final = 0.05
-"""Seconds for which writes wait at a time. After that they go on for as long as they have waited."""
+"""Maximum seconds for which writes are held at a time. They then run freely for as long as they were held."""
 
 GAP_SECONDS: Final = 0.005
-"""Seconds for which they go on waiting after a page: enough to send it, if the client has room for it."""
+"""Seconds to keep holding writes after a page: enough to send it if the client is ready to receive."""
 
 
 class LastPage(NamedTuple):
@@ -27,10 +27,10 @@ class LastPage(NamedTuple):
 
 
 class WatchBackpressure:
-    """Decides whether writes wait. Times are the event loop's, in seconds."""
+    """The policy that holds writes for lagging watches. Times are event loop times in seconds."""
 
     def __init__(self, wake: Callable[[], object]) -> None:
-        """`wake` is called when the writes may go on."""
+        """Call `wake` whenever held writes may resume."""
         self.holds_writes = False
         self._wake = wake
         self._loop = asyncio.get_running_loop()
@@ -38,7 +38,7 @@ class WatchBackpressure:
         self._held_at = self._free_until = 0.0
 
     def begin_page(self, last_pages: Iterable[LastPage | None], revision: int) -> None:
-        """Note that a page is read for streams with these last pages. `revision` is the latest one."""
+        """Decide whether to hold writes while a page is read, given the last pages and the latest revision."""
         now = self._loop.time()
         if not self.holds_writes and now >= self._free_until:
             prompt = [page for page in last_pages if page is not None and now - page.at < PROMPT_SECONDS]
@@ -47,7 +47,7 @@ class WatchBackpressure:
         self._release_in(HOLD_SECONDS)
 
     def end_page(self, *, is_behind: bool) -> None:
-        """Note that the page is sent, and whether any of its streams is still behind."""
+        """Schedule the release of held writes after a page. `is_behind` is whether any of its streams lags."""
         self._release_in(GAP_SECONDS if is_behind else 0)
 
     def _release_in(self, seconds: float) -> None:

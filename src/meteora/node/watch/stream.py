@@ -1,10 +1,10 @@
-"""One stream of watches: all that its reader has yet to take, in order.
+"""A watch stream: the ordered queue of items for one reader.
 
-Beyond `MAX_STREAM_BYTES` the stream drops the events that wait, and its watches go back to the first of them: they go
-on from the disk once the reader takes something again (see `meteora.node.watch.watches`). So nothing is lost, and a
-reader that stands still costs little memory.
+Above `MAX_STREAM_BYTES`, the stream drops its queued events and rewinds each watch to its first dropped event. The
+watches resume from the history when the reader continues (see `meteora.node.watch.watches`). So no event is lost, and a
+stalled reader uses little memory.
 
-Rule: an answer about progress promises that all earlier events were sent. So it is dropped together with them.
+A progress notification guarantees that all earlier events were sent, so it is dropped together with them.
 """
 
 import asyncio
@@ -20,20 +20,20 @@ if TYPE_CHECKING:
     from meteora.node.watch.watches import Watches
 
 MAX_STREAM_BYTES: Final = 8 << 20
-"""Bytes of events that wait for one stream: those of a few writes to the log. A single response may be longer."""
+"""Maximum bytes of queued events per stream, enough for a few log writes. A single response may be larger."""
 
 MAX_ANSWERS: Final = 1_000
-"""Answers to requests that wait for one stream. With more, the stream takes no further request."""
+"""Maximum queued responses to requests per stream. At this limit, the stream accepts no more requests."""
 
 ITEM_BYTES: Final = 200
-"""Memory that events take beside their own bytes."""
+"""Bytes of memory overhead per queued `Events` item."""
 
 LAGGING_RESPONSES: Final = 128
-"""Waiting responses above which a stream lags, as on etcd. Then a response may have the events of several revisions."""
+"""Queued responses above which a stream lags, as in etcd. A response may then combine several revisions."""
 
 BACKLOG_BYTES: Final = 256 << 10
 BACKLOG_RESPONSES: Final = 10_000
-"""Bytes and responses of the waiting events that a reader takes at once. They bound the work of one join."""
+"""Maximum bytes and responses that a reader dequeues as one backlog. They bound the cost of combining events."""
 
 
 class Watch:
@@ -45,45 +45,45 @@ class Watch:
         self.stream = stream
         self.selection = selection
         self.next_revision = next_revision
-        """The first revision that the watch has not got. A live watch does not update it."""
+        """The first revision not yet queued for the watch. It is not updated while the watch is live."""
         self.is_new = True
-        """Whether the watch has never had a turn at the history."""
+        """Whether the watch has not been part of a history read yet."""
         self.convoy = 0
         self.convoy_until = -1
-        """The number of the watch's last convoy, and the revision after which it leaves that."""
+        """The number of the watch's last convoy, and the revision after which it leaves that convoy."""
         self.is_over = False
         self.is_quiet = True
-        """Whether no event came since the last answer about its progress was due."""
+        """Whether the watch has had no event since its last progress notification was due."""
 
 
 class Events(NamedTuple):
-    """Events of watches that want the same, as responses that each have a revision of their own in the header."""
+    """Events shared by several watches, as responses that each have their own header revision."""
 
     watches: Sequence[Watch]
     first_revision: int
     """The revision of the first event."""
     responses: Sequence[EncodedEvents]
     size_bytes: int
-    """Memory that the events take, once for all watches."""
+    """Bytes of memory that the events use, counted once for all watches."""
 
 
 class Progress(NamedTuple):
-    """A promise that no event up to a revision is still to come."""
+    """A progress notification: all events up to a revision have been sent."""
 
     watch: Watch | None
-    """None: the promise is for all watches of the stream."""
+    """The notified watch, or None for all watches of the stream."""
     revision: int
 
 
 class Compacted(NamedTuple):
-    """The end of a watch whose next events were removed."""
+    """The cancellation of a watch whose next events were compacted or are too large to send."""
 
     watch: Watch
     compacted_revision: int
 
 
 class Ending(Enum):
-    """Why a stream has ended: the last item that it has."""
+    """The reason why a stream has ended, delivered as its last item."""
 
     STOPPED = "the node is stopping"
     CLOSED = "its reader has gone"
@@ -99,54 +99,55 @@ class WatchStream:
         """Whether the stream ends when there is no leader."""
         self.watches: dict[Watch, None] = {}
         self.behind: dict[Watch, None] = {}
-        """The watches that have yet to catch up."""
+        """The watches that are catching up."""
         self.size_bytes = 0
-        """Bytes of the events that wait."""
+        """Bytes of queued events."""
         self.last_page: LastPage | None = None
         self.owes_progress = False
-        """Whether an answer about the progress of all watches is due as soon as none is behind."""
+        """Whether a stream-wide progress notification is due as soon as no watch is behind."""
         self._queue: deque[bytes | Events | Progress | Compacted] = deque()
         self._backlog_start: tuple[int, Watch] | None = None
         """The first revision of the backlog that the reader is sending, with one of its watches."""
         self._answers = 0
         self._ending: Ending | None = None
         self.is_read = False
-        """Whether the reader has taken everything, and waits for more."""
+        """Whether the reader has drained the queue and is waiting for more."""
         self.on_item: Callable[[], None] | None = None
         """Called when a reader that waits should `poll` again."""
 
     @property
     def revision(self) -> int:
-        """The revision that all watches have got, or will get before any later one."""
+        """The latest revision dispatched to live watches. Lagging watches reach it before any later one."""
         return self._watches.revision
 
     def watch(self, selection: Selection, start_revision: int = 0, *, notifies: bool = False) -> Watch:
-        """Begin a watch at `start_revision`; 0: with the next revision. Raises `Overloaded` if there are too many.
+        """Start a watch at `start_revision`, or at the next revision if that is 0.
 
-        `notifies`: the watch gets its progress from time to time while nothing else happens.
+        With `notifies`, an idle watch gets periodic progress notifications. Raises `Overloaded` if there are too many
+        watches.
         """
         return self._watches.add(self, selection, start_revision, notifies=notifies)
 
     def cancel(self, watch: Watch) -> None:
-        """End a watch. Its events that still wait are dropped."""
+        """Cancel a watch and drop its queued events."""
         self._watches.remove(watch)
 
     def ask_progress(self) -> None:
-        """Answer with `Progress` once all watches have got to the latest revision that anybody knows at this moment.
+        """Request a `Progress` item, sent once all watches have reached the cluster's current revision.
 
-        There is no answer while a watch begins beyond the next revision.
+        No item is sent while a watch starts beyond the next revision.
         """
         self._watches.ask_progress(self)
 
     def close(self) -> None:
-        """End the stream with all its watches. The reader has gone."""
+        """Close the stream and cancel its watches, after the reader has disconnected."""
         self._watches.close(self)
         self.on_item = None
 
-    # For the service
+    # Called by the service
 
     async def next(self) -> "bytes | Events | Progress | Compacted | Ending":
-        """Return the next item, once there is one."""
+        """Wait for the next item and return it."""
         while (item := self.poll()) is None:
             has_item = asyncio.Event()
             self.on_item = has_item.set
@@ -157,7 +158,7 @@ class WatchStream:
         return item
 
     def poll(self) -> "bytes | Events | Progress | Compacted | Ending | None":
-        """Return the next item, or None and then call `on_item`. Bytes are an answer of the service itself."""
+        """Return the next item, or None and call `on_item` later. A bytes item is the service's own response."""
         self._backlog_start = None
         while not self.is_read:
             if self._ending is not None:
@@ -177,9 +178,9 @@ class WatchStream:
         return None
 
     def with_backlog(self, first: Events) -> list[Events]:
-        """Return the events that `poll` has just returned, and take those that wait directly behind them.
+        """Return `first`, which `poll` just returned, and dequeue the events that directly follow it.
 
-        If the stream lags, the events of each watch are joined: a response costs a client far more than an event.
+        If the stream lags, each watch's events are combined, because a response costs a client far more than an event.
         """
         items, size_bytes, responses = [first], first.size_bytes, _response_count(first)
         while self._queue and isinstance(item := self._queue[0], Events):
@@ -197,22 +198,22 @@ class WatchStream:
         return _joined_by_watch(items) if responses > LAGGING_RESPONSES else items
 
     def answer(self, response: bytes) -> None:
-        """Add an answer of the service, behind all that waits."""
+        """Append a response from the service to the queue."""
         self._answers += 1
         self._push(response)
 
     @property
     def is_full(self) -> bool:
-        """Whether so many answers wait that the stream takes no further request."""
+        """Whether too many responses are queued to accept another request."""
         return self._answers >= MAX_ANSWERS
 
     @property
     def is_ended(self) -> bool:
-        """Whether the reader gets nothing but the reason why the stream has ended."""
+        """Whether the stream has ended, so that the reader only gets the `Ending`."""
         return self._ending is not None
 
     def first_unsent(self) -> tuple[int, Watch] | None:
-        """Return the oldest revision that a watch has yet to get, with that watch; None if none has."""
+        """Return the oldest unsent revision and its watch, or None if everything has been sent."""
         firsts = [] if self._backlog_start is None else [self._backlog_start]
         for item in self._queue:
             if isinstance(item, Events) and not _is_void(item):
@@ -221,10 +222,10 @@ class WatchStream:
         firsts += [(watch.next_revision, watch) for watch in self.behind]
         return min(firsts, key=lambda first: first[0], default=None)
 
-    # For the watches
+    # Called by `Watches`
 
     def push_events(self, events: Events) -> None:
-        """Add events of some watches."""
+        """Queue events for one or more watches."""
         self.size_bytes += events.size_bytes
         self._watches.queued_bytes += events.size_bytes
         for watch in events.watches:
@@ -232,7 +233,7 @@ class WatchStream:
         self._push(events)
 
     def push(self, item: Progress | Compacted) -> None:
-        """Add anything else. For a reader that stands still, an answer about progress replaces the one before."""
+        """Queue a notification. If the reader is stalled, it replaces a trailing `Progress` for the same watch."""
         last = self._queue[-1] if len(self._queue) >= MAX_ANSWERS else None
         if isinstance(last, Progress) and last.watch is item.watch:
             self._queue.pop()
@@ -243,7 +244,7 @@ class WatchStream:
         self.wake()
 
     def wake(self) -> None:
-        """Have the reader look at the stream again."""
+        """Wake the reader so that it polls again."""
         was_read, self.is_read = self.is_read, False
         if was_read and self.on_item is not None:
             self.on_item()
@@ -253,7 +254,7 @@ class WatchStream:
         self._watches.queued_bytes -= events.size_bytes
 
     def drop_events(self) -> dict[Watch, int]:
-        """Drop all events that wait. Return the revision from which each watch needs its events again."""
+        """Drop all queued events. Return the revision from which each affected watch must resume."""
         starts: dict[Watch, int] = {}
         kept: deque[bytes | Events | Progress | Compacted] = deque()
         for item in self._queue:
@@ -270,7 +271,7 @@ class WatchStream:
         return starts
 
     def end(self, ending: Ending) -> None:
-        """Let the reader take no more than `ending`."""
+        """End the stream: discard the queue and deliver only the reason."""
         self.drop_events()
         self._queue.clear()
         self._ending = self._ending or ending
@@ -282,7 +283,7 @@ def _response_count(events: Events) -> int:
 
 
 def _joined_by_watch(items: list[Events]) -> list[Events]:
-    """Return the same events, with each watch in one item. Watches of the same events still share them."""
+    """Regroup the events into one item per watch. Watches with the same events still share an item."""
     positions: dict[Watch, list[int]] = {}
     for position, item in enumerate(items):
         for watch in item.watches:
@@ -294,7 +295,7 @@ def _joined_by_watch(items: list[Events]) -> list[Events]:
 
 
 def _joined(items: list[Events], watches: list[Watch]) -> Events:
-    """Join items into one response, with the header of the last. Watches that wait for only one item are still live."""
+    """Combine items into one response with the last one's header. A single item keeps its responses."""
     responses = items[-1].responses
     if len(items) > 1:
         events = [event for item in items for each in item.responses for event in each.events]
@@ -303,7 +304,7 @@ def _joined(items: list[Events], watches: list[Watch]) -> Events:
 
 
 def _is_void(item: bytes | Events | Progress | Compacted) -> bool:
-    """Return whether the watches of an item are over."""
+    """Return whether an event or progress item is only for cancelled watches."""
     if isinstance(item, Events):
         return all(watch.is_over for watch in item.watches)
     return isinstance(item, Progress) and item.watch is not None and item.watch.is_over

@@ -1,23 +1,25 @@
-"""The watches of one node: each gets every change that it selects, once and in order.
+"""The watches of one node. Each gets every matching change exactly once and in order.
 
 A watch is in one of three states:
 
-- **Live**: in the step of the event loop that applies a change, and before its writer is answered, the watch gets it.
-  Live watches with equal selections are a group, and share the encoded events; those of one stream get them at once.
-- **Behind**: it begins in the past, its reader is slow, or a change is too long for the event loop. Then the watch
-  knows its next revision. Once its reader waits for more, it catches up from the recent changes in memory, or a thread
-  reads the history for all such watches.
-- **Waiting** for a revision that is yet to come.
+- **Live**: the watch gets a change in the event loop iteration that applies it, before the writer gets its response.
+  Live watches with equal selections form a group and share the encoded events. Those on the same stream share a queue
+  item.
+- **Behind**: the watch starts in the past, its reader is slow, or a change is too large for the event loop. The watch
+  then tracks its next revision. Once its reader has drained the queue, it catches up from recent changes in memory, or
+  a thread reads the history for all such watches.
+- **Waiting** for a future revision.
 
-Rule: a watch goes from one state to another by its next revision alone, within one step of the loop. So no event falls
-between the two, and none comes twice.
+A state transition depends only on the next revision and happens within one event loop iteration. So no event is lost or
+duplicated.
 
-Rule: a response's header never names a revision whose events are still to come. Some clients resume after it.
+A response header never has a revision with unsent events, because some clients resume after that revision.
 
-Watches that are behind at the same time form a *convoy*, up to the revision of that time. Each page begins at the
-hindmost watch of the oldest convoy, and serves all watches ahead of it. So newcomers never hold back an older convoy.
+Watches that are behind at the same time form a *convoy*, up to the revision current at that time. Each page starts at
+the slowest watch of the oldest convoy, and serves all watches ahead of it. So new watches never hold back an older
+convoy.
 
-An installed snapshot has the history, too: all live watches are behind then.
+A snapshot includes the history. After one is installed, all live watches catch up from that history.
 """
 
 import asyncio
@@ -61,46 +63,46 @@ from meteora.state.machine import StateMachine
 from meteora.state.records import viewed
 
 MAX_QUEUED_BYTES: Final = 64 << 20
-"""Bytes of events that wait for all streams together. Beyond, the longest queues are dropped."""
+"""Maximum bytes of queued events across all streams. Above this limit, the largest queues are dropped."""
 
 KEPT_SHARE: Final = 7 / 8
-"""The part of these bytes that stays then."""
+"""The fraction of `MAX_QUEUED_BYTES` down to which queues are dropped."""
 
 MAX_WATCHES_BYTES: Final = 256 << 20
-"""Memory for watches: `WATCH_BYTES` and the bounds of its range for each."""
+"""Maximum bytes of memory for watches. Each counts as `WATCH_BYTES` plus its key and range end."""
 
 WATCH_BYTES: Final = 1024
 
 LIVE_BYTES: Final = 6 << 20
-"""Bytes that are encoded for live watches in one step of the event loop, with `EVENT_BYTES` for each event."""
+"""Maximum bytes encoded for live watches per dispatch, including `EVENT_BYTES` of overhead per event."""
 
 EVENT_BYTES: Final = 256
 
 PART_BYTES: Final = 256 << 10
 PART_REVISIONS: Final = 1_000
-"""Bytes and revisions of the events that a reader takes at once, and the revision that exceeds them."""
+"""Limits on the bytes and revisions in one queue item. The last revision may exceed the byte limit."""
 
 WATCHES_AT_ONCE: Final = 1_000
-"""Watches for which one page of history is read."""
+"""Maximum watches that share one history page."""
 
 NEAR_REVISIONS: Final = 64
-"""Revisions that a new watch reads without first looking whether its keys have changed."""
+"""Lag in revisions below which a new watch reads the history without first checking whether its keys have changed."""
 
 RECENT_WATCHES: Final = 16
-"""Watches of a stream that catch up from memory in one step of the event loop."""
+"""Maximum watches of a stream that catch up from memory at a time."""
 
 PROGRESS_TIMEOUT_SECONDS: Final = 5.0
-"""Seconds after which the leader's answer to a question about progress has failed to come: clients ask again."""
+"""Timeout in seconds for the linearizable read behind a progress request. After it, the client has to retry."""
 
 LEADERLESS_TIMEOUTS: Final = 3
-"""Election timeouts without a leader, after which streams end that need one."""
+"""Election timeouts without a leader after which streams that require a leader are closed."""
 
 NEVER: Final = 2**63
-"""Above every revision and every time in an `Agenda`."""
+"""A sentinel above every revision and time in an `Agenda`."""
 
 
 class Agenda:
-    """Watches by a number at which something is due, in its order. A compiled `float` would round high revisions."""
+    """A priority queue of watches by revision or time. Keys are integers: a compiled `float` would round."""
 
     def __init__(self) -> None:
         self._heap: list[tuple[int, int, Watch]] = []
@@ -109,11 +111,11 @@ class Agenda:
 
     @property
     def next(self) -> int:
-        """The lowest number; `NEVER` if there is none."""
+        """The lowest key, or `NEVER` if the queue is empty."""
         return self._heap[0][0] if self._heap else NEVER
 
     def add(self, number: int, watch: Watch) -> None:
-        """Add a watch at its number."""
+        """Add a watch with the key `number`."""
         if len(self._heap) >= self._max_length:
             self._heap = [each for each in self._heap if not each[2].is_over]
             heapify(self._heap)
@@ -121,7 +123,7 @@ class Agenda:
         heappush(self._heap, (number, next(self._numbers), watch))
 
     def take(self, last: int) -> Iterator[Watch]:
-        """Remove and return the watches up to a number, but for those that are over."""
+        """Remove and yield the watches with keys up to `last`, skipping cancelled ones."""
         while self.next <= last:
             watch = heappop(self._heap)[2]
             if not watch.is_over:
@@ -129,7 +131,7 @@ class Agenda:
 
 
 class Watches:
-    """All watches of one node. Call it on the event loop. Times are the event loop's, in seconds."""
+    """All watches of one node. Use it only on the event loop. Times are event loop times in seconds."""
 
     def __init__(
         self,
@@ -142,17 +144,17 @@ class Watches:
         election_seconds: float,
         progress_seconds: float,
     ) -> None:
-        """`seed` is a number that clients can't know.
+        """Subscribe to the state machine's changes. `seed` must be unpredictable to clients.
 
-        `ask_leader` begins a linearizable read, with a deadline. It is done once this node has caught up.
+        `ask_leader` starts a linearizable read with a deadline, which completes once this node has caught up.
         """
         revisions = state_machine.revisions()
         self.revision = 0 if revisions is None else revisions.latest
-        """The latest revision that live watches have got."""
+        """The latest revision dispatched to live watches."""
         self.queued_bytes = 0
-        """Bytes of the events that wait, of all streams. Streams count them."""
+        """Bytes of queued events across all streams. The streams update it."""
         self.progress_seconds = progress_seconds
-        """Seconds after which a quiet watch gets its progress, and up to a tenth more."""
+        """Seconds between progress notifications for an idle watch, plus up to 10% jitter."""
         self._state_machine = state_machine
         self._lifecycle = lifecycle
         self._ask_leader = ask_leader
@@ -160,28 +162,28 @@ class Watches:
         self._loop = asyncio.get_running_loop()
         self._leaderless_seconds = LEADERLESS_TIMEOUTS * election_seconds
         self.leaderless_at = self._loop.time() + self._leaderless_seconds
-        """Loop time after which calls and streams that need a leader fail, unless one is known by then."""
+        """Loop time after which calls and streams that require a leader fail. Contact with a leader postpones it."""
         self._ending: Ending | None = None
         self._streams: dict[WatchStream, None] = {}
         self._watches_bytes = 0
         self._groups: dict[Selection, dict[WatchStream, dict[Watch, None]]] = {}
-        """The live watches, by their streams."""
+        """The live watches by selection and stream."""
         self._index: RangeIndex[Selection] = RangeIndex(seed)
-        """The selections of the groups."""
+        """The groups' selections, indexed by key range."""
         self._waiting = Agenda()
         """Watches that begin at a later revision."""
         self._notified = Agenda()
-        """Watches that get their progress, by time."""
+        """Watches with progress notifications, by due time."""
         self._served: dict[WatchStream, None] = {}
-        """Streams that wait for more, and have watches that are behind."""
+        """Drained streams whose lagging watches wait for a history read."""
         self._is_reading = False
         self._next_convoy = 0
-        """The number of the convoy that takes newcomers, until its first page."""
+        """The number of the convoy that lagging watches join, until its first page is read."""
         self.backpressure = WatchBackpressure(lifecycle.wake)
         self._full: dict[WatchStream, None] = {}
-        """Streams to which events were added beyond a bound in this turn of the event loop."""
+        """Streams that exceeded a queue limit in this event loop iteration."""
         self._asking: dict[WatchStream, bool] = {}
-        """Streams for which the leader is being asked, and whether another question came since then."""
+        """Streams with a progress request in flight, and whether another request has arrived since."""
         state_machine.on_changes = self._dispatch
         state_machine.on_replaced = self._restart
 
@@ -195,13 +197,13 @@ class Watches:
 
     @property
     def behind(self) -> int:
-        """How many watches are behind."""
+        """The number of watches that are behind."""
         return sum(len(stream.behind) for stream in self._streams)
 
     # Streams and their watches
 
     def open(self, *, needs_leader: bool = False) -> WatchStream:
-        """Begin a stream. If it needs a leader, it ends once there has been none for some election timeouts."""
+        """Open a stream. With `needs_leader`, it ends after `LEADERLESS_TIMEOUTS` without a leader."""
         stream = WatchStream(self, needs_leader=needs_leader)
         self._streams[stream] = None
         if self._ending is not None:
@@ -217,7 +219,7 @@ class Watches:
         self._served.pop(stream, None)
 
     def end(self, ending: Ending = Ending.STOPPED) -> None:
-        """End all streams, and those that are opened from now on."""
+        """End all current and future streams."""
         self._ending = ending
         for stream in self._streams:
             stream.end(ending)
@@ -231,7 +233,7 @@ class Watches:
         watch = Watch(stream, selection, start_revision or self.revision + 1)
         stream.watches[watch] = None
         if watch.next_revision <= self.revision:
-            # Its events must follow the service's answer, so it catches up when the reader comes back.
+            # Events must follow the service's create response, so the watch catches up when the reader polls again.
             stream.behind[watch] = None
             stream.wake()
         else:
@@ -255,7 +257,7 @@ class Watches:
     # The three states of a watch
 
     def _assign(self, watch: Watch) -> None:
-        """Give a watch the state that follows from its next revision."""
+        """Make a watch live, behind or waiting, depending on its next revision."""
         if watch.next_revision <= self.revision:
             self._fall_behind(watch, watch.next_revision)
             return
@@ -296,7 +298,7 @@ class Watches:
         self._leave_group(watch)
         watch.next_revision = next_revision
         stream = watch.stream
-        # Behind the others: all of them have their turn.
+        # Move the watch to the end, for round-robin order.
         stream.behind.pop(watch, None)
         stream.behind[watch] = None
         if stream.is_read:
@@ -316,7 +318,7 @@ class Watches:
         self.revision = revision
 
     def _dispatch_many(self, span: Span, revision: int) -> None:
-        """Let the watches that a long command may concern go on from the disk: it has too many changes to send here."""
+        """Make the watches that a large command may affect catch up from disk, instead of sending it live."""
         self.revision = revision
         for selection in [each for each in self._groups if each.meets(span.first_key, span.last_key)]:
             for watch in self._members(selection):
@@ -325,7 +327,7 @@ class Watches:
             self._assign(watch)
 
     def _begin_waiting(self, changes: list[Change], revision: int) -> Iterator[Change]:
-        """Let the watches begin whose revision comes with these changes. Return the changes that are left to send."""
+        """Activate the waiting watches that start within these changes. Return the changes left to send."""
         while (start := self._waiting.next) <= revision:
             self._send([each for each in changes if revision_of(each.new) < start])
             changes = [each for each in changes if revision_of(each.new) >= start]
@@ -347,7 +349,7 @@ class Watches:
                 self._push(stream, watches, parts)
 
     def _receivers(self, selections: list[Selection]) -> dict[WatchStream, list[Watch]]:
-        """Return the live watches of some groups, by their streams."""
+        """Return the live watches of the given groups, by stream."""
         receivers: dict[WatchStream, list[Watch]] = {}
         for selection in selections:
             for stream, watches in self._groups[selection].items():
@@ -362,7 +364,7 @@ class Watches:
     def _encoded(
         self, selection: Selection, changes: list[Change], left_bytes: int
     ) -> tuple[list[EncodedEvents] | None, int]:
-        """Return the events with their size; None if they are too long for the event loop."""
+        """Return the encoded events, or None if they exceed `left_bytes`, and the number of bytes encoded."""
         if long_values_bytes(changes, has_previous=selection.has_previous) > left_bytes:
             return None, 0
         encoded: list[EncodedEvents] = []
@@ -374,10 +376,10 @@ class Watches:
                 return None, size_bytes
         return encoded, size_bytes
 
-    # Bounds
+    # Queue limits
 
     def _check_size(self, stream: WatchStream) -> None:
-        """Have the queues checked once all readers that wait have had a turn: those that read need not go back."""
+        """Enforce the queue limits after waiting readers have run, so that active readers are not rewound."""
         if stream.size_bytes > MAX_STREAM_BYTES or self.queued_bytes > MAX_QUEUED_BYTES:
             if not self._full:
                 self._loop.call_soon(self._drop_excess)
@@ -402,7 +404,7 @@ class Watches:
     # Behind
 
     def catch_up(self, stream: WatchStream) -> None:
-        """Send the next events of the watches of a stream that are behind, now or soon: its reader waits for more."""
+        """Send or schedule the next events for a stream's lagging watches, once its queue is drained."""
         for watch in list(islice(stream.behind, RECENT_WATCHES)):
             self._send_recent(watch)
         if not stream.behind:
@@ -428,7 +430,7 @@ class Watches:
         self._assign(watch)
 
     def _serve_behind(self, stream: WatchStream) -> None:
-        """Read the history for the watches of a stream that are behind: the stream waits for more."""
+        """Schedule a history read for the lagging watches of a drained stream."""
         self._served[stream] = None
         if not self._is_reading and not self._lifecycle.is_over:
             self._is_reading = True
@@ -444,7 +446,7 @@ class Watches:
             self._is_reading = False
 
     def _next_behind(self) -> dict[Watch, int]:
-        """Return some watches to read for, of the streams that have waited longest, with their next revisions."""
+        """Return the next batch of lagging watches with their next revisions, longest-waiting streams first."""
         starts: dict[Watch, int] = {}
         for stream in list(self._served):
             del self._served[stream]
@@ -482,7 +484,7 @@ class Watches:
         return watch in watch.stream.behind
 
     def _starts(self, watches: Iterable[Watch]) -> dict[Watch, int]:
-        """Return the next revisions of those watches that still lack some."""
+        """Return the next revision of each given watch that still lags."""
         return {
             each: each.next_revision
             for each in watches
@@ -490,7 +492,7 @@ class Watches:
         }
 
     def _with_convoy(self, starts: dict[Watch, int]) -> dict[Watch, int]:
-        """Return the watches of the oldest convoy, and all that are not behind it. Newcomers join the next convoy."""
+        """Return the watches in or ahead of the oldest convoy. Watches without a convoy join the next one."""
         if not starts:
             return starts
         for watch, start in starts.items():
@@ -508,7 +510,7 @@ class Watches:
                 self._send_page(page, starts)
 
     def _read_rest(self, starts: dict[Watch, int]) -> None:
-        """Read what was written while the thread was reading, so that the watches can go on live."""
+        """Read the changes written during the history read, so that the watches can become live."""
         starts = {watch: start for watch, start in starts.items() if self.revision - start < WATCHES_AT_ONCE}
         if starts and not self._lifecycle.is_over:
             with viewed(self._state_machine.database.rocks) as (view, revisions):
@@ -520,7 +522,7 @@ class Watches:
         """Send each watch its events from a page of history."""
         receivers: dict[tuple[Selection, int, WatchStream], list[Watch]] = {}
         for watch, start in starts.items():
-            # A watch may have ended, or gone back, while the thread was reading.
+            # A watch may have been cancelled or rewound while the thread was reading.
             if not self._is_behind(watch) or watch.next_revision != start:
                 continue
             is_too_long = watch.selection == page.too_long and start == page.next_revisions[watch.selection]
@@ -541,7 +543,7 @@ class Watches:
             self._push(stream, watches, shared[selection, start])
 
     def _restart(self) -> None:
-        """Go on after a snapshot was installed: its changes are in its history."""
+        """Resume the watches from the history of a newly installed snapshot."""
         revisions = self._state_machine.revisions()
         if revisions is None:
             return
@@ -557,7 +559,7 @@ class Watches:
     # Progress
 
     def ask_progress(self, stream: WatchStream) -> None:
-        """See `WatchStream.ask_progress`. Questions that come while the leader is being asked share the next round."""
+        """See `WatchStream.ask_progress`. Requests that arrive during a ReadIndex round share the next one."""
         if stream in self._asking:
             self._asking[stream] = True
             return
@@ -579,7 +581,7 @@ class Watches:
     def _answer_progress(self, stream: WatchStream) -> None:
         if stream.owes_progress and not stream.behind:
             stream.owes_progress = False
-            # A client resumes after the revision of the answer, and would get events from before a watch's start.
+            # A client resumes after the notified revision, and would get events from before a future watch's start.
             if self._waiting.next == NEVER or all(each.next_revision <= self.revision + 1 for each in stream.watches):
                 stream.push(Progress(None, self.revision))
 
@@ -588,7 +590,7 @@ class Watches:
         self._notified.add(_nanoseconds(self._loop.time() + seconds), watch)
 
     def check(self, now: float, *, has_leader: bool) -> None:
-        """Do what is due by time."""
+        """Send due progress notifications, and end streams that have been without a required leader too long."""
         for watch in list(self._notified.take(_nanoseconds(now))):
             if watch.is_quiet and self._is_live(watch):
                 watch.stream.push(Progress(watch, self.revision))
@@ -614,7 +616,7 @@ def _encoded_bytes(encoded: EncodedEvents) -> int:
 
 
 def _parts(encoded: list[EncodedEvents]) -> list[Events]:
-    """Split events between revisions. The parts have no watches yet."""
+    """Split events into chunks at revision boundaries. The chunks have no watches yet."""
     parts = []
     first = size_bytes = 0
     for end, each in enumerate(encoded, start=1):
@@ -626,7 +628,7 @@ def _parts(encoded: list[EncodedEvents]) -> list[Events]:
 
 
 def _joined(encoded: list[EncodedEvents], last_revision: int) -> list[Events]:
-    """Return one response for each part. `encoded` has all events up to `last_revision`, which the last one names."""
+    """Return one response per chunk. The last header has `last_revision`, up to which `encoded` is complete."""
     joined = []
     parts = _parts(encoded)
     for part in parts:
