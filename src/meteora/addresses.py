@@ -104,7 +104,7 @@ def parse_endpoints(endpoints: str | Sequence[str]) -> tuple[str, ...]:
     texts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
     parsed = tuple(dict.fromkeys(str(parse_address(text)) for text in texts if text.strip()))
     if not parsed:
-        raise ConfigurationError("no endpoint is given: expected host:port, several of them with commas between")
+        raise ConfigurationError("no endpoint is given: expected a comma-separated list of host:port")
     return parsed
 
 

@@ -50,7 +50,7 @@ LogFormat = Literal["text", "json"]
 LogLevel = Literal["debug", "info", "warning", "error"]
 
 NODE_ID: Final = WholeNumber("ID", "node id", MAX_NODE_ID)
-BCRYPT_COST: Final = WholeNumber("COST", "cost of bcrypt", 31, minimum=10)
+BCRYPT_COST: Final = WholeNumber("COST", "bcrypt cost", 31, minimum=10)
 """The minimum is etcd's default."""
 _PORT = WholeNumber("PORT", "port", MAX_PORT)
 _REQUEST_BYTES = Size(
@@ -82,12 +82,12 @@ class NodeConfig:
     Users can set the fields that `setting` declares. `meteora.server` passes the values to the parts.
     """
 
-    node_id: int = setting(1, "-i", "--id", kind=NODE_ID, meaning="Number of this node, unique in the cluster.")
+    node_id: int = setting(1, "-i", "--id", kind=NODE_ID, meaning="Node id, unique within the cluster.")
     name: str | None = setting(
         None,
         "--name",
         kind=Text("NAME"),
-        meaning="Name of this node in lists of the members. With it and without --id, the cluster chooses the id.",
+        meaning="Name of this node in member lists. If set without --id, the cluster assigns the id.",
     )
     address: str = setting("0.0.0.0", "-a", "--address", kind=Text("HOST"), meaning="Host to listen on.")
     raft_port: int = setting(
@@ -98,35 +98,35 @@ class NodeConfig:
         None,
         "--etcd-port",
         kind=_PORT,
-        meaning="Second port for clients, which serves the same as --kv-port: 2379 for programs that insist on etcd's.",
+        meaning="Additional client port, equivalent to --kv-port. Use 2379 for programs that require etcd's port.",
     )
     data_directory: Path = setting(
         Path("./data"),
         "-d",
         "--data-directory",
         kind=Directory(),
-        meaning="Directory of this node's data; created if missing.",
+        meaning="Data directory; created if missing.",
     )
     peer_raft_address: str | None = setting(
         None,
         "-p",
         "--peer-raft-address",
         kind=Text("HOST:PORT"),
-        meaning="Raft address of any member of the cluster to join. A member only looks for its peers there.",
+        meaning="Raft address of any member of the cluster to join. An existing member uses it only to find its peers.",
     )
     initial_cluster: tuple[str, ...] = setting(
         (),
         "--initial-cluster",
         kind=Names("HOST:PORT[,...]"),
-        meaning="Raft addresses of the nodes that form a cluster together, the same on all of them. A member only "
-        "looks for its peers there.",
+        meaning="Raft addresses of the initial members, identical on all of them. An existing member uses the "
+        "list only to find its peers.",
     )
     initial_cluster_state: ClusterState | None = setting(
         None,
         "--initial-cluster-state",
         kind=Choice(get_args(ClusterState)),
-        meaning="As in etcd. existing: join only as a member that was added before. new: form the cluster, and after a "
-        "removal act as with existing.",
+        meaning="As in etcd. existing: join only if this member was already added. new: bootstrap the cluster, "
+        "but behave like existing once this member has been removed.",
     )
     learner: bool = setting(
         False,
@@ -145,8 +145,8 @@ class NodeConfig:
         False,
         "--auto-replace",
         kind=Flag(),
-        meaning="If the data directory is empty, damaged or an old copy, take the place of this node's old instance in "
-        "the cluster. Needs -p or --initial-cluster.",
+        meaning="If the data directory is empty, corrupt or outdated, replace this node's old instance in the "
+        "cluster. Requires -p or --initial-cluster.",
     )
     advertise_address: str | None = setting(
         None,
@@ -159,70 +159,75 @@ class NodeConfig:
         (),
         "--listen-client-urls",
         kind=_URLS,
-        meaning="URLs to listen on for clients, in place of --address and --kv-port: http, https, or unix://PATH and "
-        "unixs://PATH for a Unix socket. Only https and unixs speak TLS.",
+        meaning="URLs to listen on for clients, instead of --address and --kv-port: http, https, or unix://PATH "
+        "and unixs://PATH for a Unix socket. Only https and unixs use TLS.",
     )
     listen_peer_urls: tuple[str, ...] = setting(
-        (), "--listen-peer-urls", kind=_URLS, meaning="The same for other nodes, in place of --address and --raft-port."
+        (),
+        "--listen-peer-urls",
+        kind=_URLS,
+        meaning="URLs to listen on for peers, instead of --address and --raft-port.",
     )
     listen_client_http_urls: tuple[str, ...] = setting(
         (),
         "--listen-client-http-urls",
         kind=_URLS,
-        meaning="URLs that serve clients by HTTP alone. With them, the other URLs and ports for clients serve gRPC "
-        "alone.",
+        meaning="URLs to listen on for HTTP clients only. If set, the other client URLs and ports serve only gRPC.",
     )
     no_http_api: bool = setting(
         False,
         "--no-http-api",
         kind=Flag(),
-        meaning="Serve only metrics and probes by HTTP: no calls, and no pages.",
+        meaning="Disable the HTTP API and web pages. Metrics, probes and the version remain available.",
     )
     advertise_client_urls: tuple[str, ...] = setting(
         (),
         "--advertise-client-urls",
         kind=_URLS,
-        meaning="URLs at which clients reach this node. Default: the first that it listens on.",
+        meaning="URLs at which clients reach this node. Default: the first client listen URL.",
     )
     advertise_peer_url: str | None = setting(
         None,
         "--advertise-peer-url",
         kind=Text("URL"),
-        meaning="URL at which other nodes reach this node. Default: the first that it listens on.",
+        meaning="URL at which other nodes reach this node. Default: the first peer listen URL.",
     )
     listen_metrics_urls: tuple[str, ...] = setting(
-        (), "--listen-metrics-urls", kind=_URLS, meaning="URLs for metrics and probes; https has the TLS of clients."
+        (),
+        "--listen-metrics-urls",
+        kind=_URLS,
+        meaning="URLs for metrics and probes. https uses the KV port's TLS settings.",
     )
     metrics_address: str | None = setting(
         None,
         "--metrics-address",
         kind=Text("HOST:PORT"),
-        meaning="Second address for metrics and probes, by plain HTTP without TLS.",
+        meaning="Additional address for metrics and probes, over plain HTTP.",
     )
     etcd_metrics: bool = setting(
         False,
         "--etcd-metrics",
         kind=Flag(),
-        meaning="Serve metrics and probes under etcd's names, too.",
+        meaning="Also serve metrics and probes under etcd's names.",
     )
     etcd_snapshots: bool = setting(
         False,
         "--etcd-snapshots",
         kind=Flag(),
-        meaning="Answer `etcdctl snapshot save` in etcd's own format, which etcdutl restores; also without a majority.",
+        meaning="Serve `etcdctl snapshot save` in etcd's format, which etcdutl can restore. Works without a quorum.",
     )
     no_forward: bool = setting(
         False,
         "--no-forward",
         kind=Flag(),
-        meaning="Answer WRONG_LEADER instead of forwarding requests to the leader. etcd's API always forwards.",
+        meaning="Return WRONG_LEADER instead of forwarding requests to the leader. The etcd API always forwards.",
     )
     lease_reads: bool = setting(
         False,
         "--lease-reads",
         kind=Flag(),
-        meaning="Let the leader serve reads for half a second after a majority has answered it. Give it to all "
-        "members or none, and only where clocks run evenly.",
+        meaning="Let the leader serve reads locally for half a second after a quorum has confirmed it. Set this "
+        "on all members or none, and only if clock drift is bounded.",
     )
     """While a leader's lease lasts (`election_ticks // 2` of its ticks), no member's clock may run nearly twice as
     fast."""
@@ -230,92 +235,93 @@ class NodeConfig:
         5_000,
         "--snapshot-catchup-entries",
         kind=Count(),
-        meaning="Applied log entries that are kept for slow nodes. A node that lacks more gets a snapshot.",
+        meaning="Number of applied log entries kept for slow followers. A follower that is further behind gets a "
+        "snapshot.",
     )
     cors: tuple[str, ...] = setting(
         (),
         "--cors",
         kind=Names("ORIGIN[,...]"),
-        meaning="Web pages that may use the HTTP API, by their origins: https://example.org; *: all. By default a node "
-        "serves only its own.",
+        meaning="Origins allowed to use the HTTP API from a browser, such as https://example.org, or * for all. "
+        "Default: same origin only.",
     )
     max_request_bytes: int = setting(
         DEFAULT_MAX_REQUEST_BYTES,
         "--max-request-bytes",
         kind=_REQUEST_BYTES,
-        meaning="Longest value in bytes. For etcd's Put it is the longest request, with the key.",
+        meaning="Maximum value size in bytes. For etcd's Put, the limit covers the whole request, including the key.",
     )
     max_txn_ops: int = setting(
         DEFAULT_MAX_TXN_OPS,
         "--max-txn-ops",
         kind=_TXN_OPS,
-        meaning="Compares of a transaction, and operations in each of its branches. Other writes wait for a long one.",
+        meaning="Maximum number of compares in a transaction, and of operations in each branch. A large "
+        "transaction delays other writes.",
     )
     quota_bytes: int = setting(
         8 << 30,
         "--quota-bytes",
         kind=_DISK_BYTES,
-        meaning="Bytes that the data may take on this node's disk. While they take more, all nodes refuse puts; 0: no "
-        "quota.",
+        meaning="Maximum size of this node's data on disk. While it is exceeded, all nodes reject puts. 0 "
+        "disables the quota.",
     )
     history: str = setting(
         DEFAULT_HISTORY,
         "--history",
         kind=Text("LENGTH"),
-        meaning="History of the keys to keep: a duration (24h), a number of revisions (1000rev), or until-compact. The "
-        "leader's setting counts, and the history yields to the quota.",
+        meaning="History retention: a duration (24h), a number of revisions (1000rev), or until-compact. The "
+        "leader's setting applies, and history may be compacted early to stay within the quota.",
     )
     min_free_bytes: int | None = setting(
         None,
         "--min-free-bytes",
         kind=_DISK_BYTES,
-        meaning="Bytes that must stay free on this node's disk. While there are fewer, all nodes refuse puts; 0: "
-        "none. Default: 5 % of the disk, from 256 MiB to 1 GiB, at most a quarter.",
+        meaning="Minimum free space on this node's disk. Below it, all nodes reject puts. 0 disables the check. "
+        "Default: 5 % of the disk, from 256 MiB to 1 GiB, but at most a quarter of the disk.",
     )
     max_connections: int = setting(
         10_000,
         "--max-connections",
         kind=_CONNECTIONS,
-        meaning="Connections to the KV port at a time; fewer if the process may not open so many files.",
+        meaning="Maximum concurrent connections to the KV port. Reduced if the open file limit is too low.",
     )
     max_concurrent_requests: int = setting(
         16_384,
         "--max-concurrent-requests",
         kind=_REQUESTS,
-        meaning="Requests at a time on all connections to the KV port.",
+        meaning="Maximum concurrent requests across all connections to the KV port.",
     )
     max_buffered_bytes: int = setting(
         256 << 20,
         "--max-buffered-bytes",
         kind=_BUFFERED_BYTES,
-        meaning="Memory for incomplete requests and unread answers of all clients. Beyond, the node drops those that "
-        "have kept it waiting for longest.",
+        meaning="Memory limit for incomplete requests and unread responses across all clients. Above it, the "
+        "node drops those that have been stalled the longest.",
     )
     request_timeout_seconds: float = setting(
         5.0,
         "--request-timeout-seconds",
         kind=Seconds(),
-        meaning="Longest time for a request; less if its own deadline is sooner.",
+        meaning="Request timeout. An earlier client deadline takes precedence.",
     )
     auth_token_ttl_seconds: float = setting(
         300.0,
         "--auth-token-ttl-seconds",
         kind=Seconds(),
-        meaning="Time that a login is valid; by etcd's API, after its last use.",
+        meaning="Lifetime of an authentication token. In the etcd API, it is measured from the token's last use.",
     )
     bcrypt_cost: int | None = setting(
         None,
         "--bcrypt-cost",
         kind=BCRYPT_COST,
-        meaning="Hash new passwords by bcrypt at this cost, so that etcd can check them.",
+        meaning="Hash new passwords with bcrypt at this cost, so that etcd can verify them.",
         default_meaning="argon2id",
     )
     watch_progress_seconds: float = setting(
         600.0,
         "--watch-progress-seconds",
         kind=Seconds(),
-        meaning="Time after which a quiet watch that asks for its progress gets the current revision. Set 5 for "
-        "Kubernetes.",
+        meaning="Interval between progress notifications for idle watches that request them. Use 5 for Kubernetes.",
     )
     heartbeat_seconds: float | None = setting(
         None, "--heartbeat-seconds", kind=Seconds(), meaning="Time between a leader's heartbeats. Default: 0.1."
@@ -324,8 +330,8 @@ class NodeConfig:
         None,
         "--election-timeout-seconds",
         kind=Seconds(),
-        meaning="A follower without a message from a leader for this long, or up to twice as long, starts an election. "
-        "Default: ten heartbeats.",
+        meaning="Time without leader contact before a follower starts an election, randomized up to twice this "
+        "value. Default: ten heartbeats.",
     )
     tick_seconds: float = 0.1
     """The longest tick. Leases and deadlines are checked at each tick, so a longer heartbeat takes several."""
@@ -350,87 +356,89 @@ class NodeConfig:
         None,
         "--cert-file",
         kind=File(),
-        meaning="Certificate of the KV port, in PEM. With it, the port speaks TLS only.",
+        meaning="Server certificate for the KV port, in PEM format. If set, the port accepts only TLS.",
     )
-    key_file: Path | None = setting(None, "--key-file", kind=File(), meaning="Key of that certificate.")
+    key_file: Path | None = setting(None, "--key-file", kind=File(), meaning="Private key for --cert-file.")
     trusted_ca_file: Path | None = setting(
         None,
         "--trusted-ca-file",
         kind=File(),
-        meaning="CA of the clients' certificates. With it, clients must show one.",
+        meaning="CA for verifying client certificates. If set, clients must present a certificate.",
     )
     client_cert_auth: bool = setting(
         False,
         "--client-cert-auth",
         kind=Flag(),
-        meaning="Clients must show a certificate; needs --trusted-ca-file.",
+        meaning="Require client certificates. Requires --trusted-ca-file.",
     )
     cert_users: bool = setting(
         False,
         "--cert-users",
         kind=Flag(),
-        meaning="Take the common name of a client's certificate as its user, unless it logs in; needs "
+        meaning="Use a client certificate's common name as the user name, unless the client logs in. Requires "
         "--trusted-ca-file.",
     )
     client_allowed_names: tuple[str, ...] = setting(
         (),
         "--client-allowed-names",
         kind=Names("NAME[,...]"),
-        meaning="The same as --peer-allowed-names, for clients; needs --trusted-ca-file.",
+        meaning="Like --peer-allowed-names, but for client certificates. Requires --trusted-ca-file.",
     )
     auto_tls: bool = setting(
         False,
         "--auto-tls",
         kind=Flag(),
-        meaning="TLS on the KV port with a certificate that the node makes: for a first try.",
+        meaning="Enable TLS on the KV port with a self-signed certificate, for testing.",
     )
     peer_cert_file: Path | None = setting(
-        None, "--peer-cert-file", kind=File(), meaning="Certificate that this node shows its peers."
+        None, "--peer-cert-file", kind=File(), meaning="Certificate that this node presents to its peers."
     )
-    peer_key_file: Path | None = setting(None, "--peer-key-file", kind=File(), meaning="Key of that certificate.")
+    peer_key_file: Path | None = setting(
+        None, "--peer-key-file", kind=File(), meaning="Private key for --peer-cert-file."
+    )
     peer_trusted_ca_file: Path | None = setting(
         None,
         "--peer-trusted-ca-file",
         kind=File(),
-        meaning="CA of the peers' certificates.",
+        meaning="CA for verifying peer certificates.",
     )
     peer_client_cert_auth: bool = setting(
         False,
         "--peer-client-cert-auth",
         kind=Flag(),
-        meaning="Peers must show a certificate; implied by --peer-trusted-ca-file.",
+        meaning="Require peer certificates; implied by --peer-trusted-ca-file.",
     )
     peer_allowed_names: tuple[str, ...] = setting(
         (),
         "--peer-allowed-names",
         kind=Names("NAME[,...]"),
-        meaning="Names of which each peer's certificate must have one, as its CN or in its SAN. CN=NAME and "
-        "SAN=NAME count only there. HOST=NAME asks for a certificate that is valid for that host.",
+        meaning="Accept only peer certificates with one of these names as the CN or a SAN. CN=NAME and SAN=NAME "
+        "match only that field. HOST=NAME requires a certificate that is valid for that host.",
     )
     peer_host_check: PeerHostCheck | None = setting(
         None,
         "--peer-host-check",
         kind=Choice(get_args(PeerHostCheck)),
-        meaning="As in etcd, a peer's certificate must be for its host, even with --peer-allowed-names. outgoing: "
-        "where this node connects. both: also where a peer connects, by its address.",
+        meaning="As in etcd, require a peer's certificate to match its host, even with --peer-allowed-names. "
+        "outgoing: check outgoing connections. both: also check the source address of incoming connections.",
     )
     peer_auto_tls: bool = setting(
         False,
         "--peer-auto-tls",
         kind=Flag(),
-        meaning="TLS between peers with certificates that nobody checks: for a first try.",
+        meaning="Enable TLS between peers with unverified, self-signed certificates, for testing.",
     )
     tls_min_version: TlsVersion = setting(
-        "TLS1.2", "--tls-min-version", kind=Choice(get_args(TlsVersion)), meaning="Oldest version of TLS on all ports."
+        "TLS1.2", "--tls-min-version", kind=Choice(get_args(TlsVersion)), meaning="Minimum TLS version on all ports."
     )
     tls_max_version: TlsVersion = setting(
-        "TLS1.3", "--tls-max-version", kind=Choice(get_args(TlsVersion)), meaning="Newest version of TLS on all ports."
+        "TLS1.3", "--tls-max-version", kind=Choice(get_args(TlsVersion)), meaning="Maximum TLS version on all ports."
     )
     cipher_suites: tuple[str, ...] = setting(
         (),
         "--cipher-suites",
         kind=Names("SUITE[,...]"),
-        meaning="Allowed suites of TLS 1.2, by IANA's names. Only ECDHE with AES-GCM or ChaCha20 is ever used.",
+        meaning="Allowed TLS 1.2 cipher suites, by IANA name. Only ECDHE with AES-GCM or ChaCha20 is ever used.",
     )
     rpc_server: RpcServerKind = setting(
         "http2",
@@ -439,16 +447,14 @@ class NodeConfig:
         meaning="No effect: both values select Meteora's own gRPC server.",
     )
     log_format: LogFormat = setting(
-        "text", "--log-format", kind=Choice(get_args(LogFormat)), meaning="Log lines for people, or for programs."
+        "text", "--log-format", kind=Choice(get_args(LogFormat)), meaning="Log output format."
     )
-    log_level: LogLevel = setting(
-        "info", "--log-level", kind=Choice(get_args(LogLevel)), meaning="Lowest level of log lines."
-    )
+    log_level: LogLevel = setting("info", "--log-level", kind=Choice(get_args(LogLevel)), meaning="Minimum log level.")
     audit_log: Path | None = setting(
         None,
         "--audit-log",
         kind=File(),
-        meaning="File that gets a line of JSON for each write and administrative call, with its caller.",
+        meaning="Audit log file, with one JSON line for each write and administrative call, including the caller.",
     )
 
     @property

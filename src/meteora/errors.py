@@ -46,7 +46,7 @@ from meteora.directory_names import with_names
 
 def lacking_module(name: str | None) -> str:
     """Return the message for a Python that can't run a node."""
-    needs = "Nodes and their data need Linux and Python 3.11 to 3.14; the clients work anyway"
+    needs = "Running a node or opening its data requires Linux and Python 3.11 to 3.14; the clients still work"
     return f"this Python lacks the module {name}. {needs}"
 
 
@@ -113,12 +113,12 @@ class Corruption(StorageError):
 
 
 MAJORITY_ADVICE = (
-    "If a majority of the voters can't return with their data, stop all members, compare the ends of their logs, and "
-    "recover exactly one, the newest: see `meteora recover --help`"
+    "If a majority of the voters can't be restarted with their data, stop all members, compare their last log "
+    "entries, and recover only the most up-to-date member: see `meteora recover --help`"
 )
 """The way out where no leader can replace a member."""
 
-SALVAGE_ADVICE = "If this is the last copy, `meteora etcd-snapshot --salvage` can save a state that is intact"
+SALVAGE_ADVICE = "If this is the last copy, `meteora etcd-snapshot --salvage` can extract the state if it is intact"
 """The way out for a damaged log, an inconsistent copy, or a removed member."""
 
 
@@ -208,8 +208,8 @@ class NotReported(OutcomeUnknown):
 
 
 HISTORY_ADVICE = (
-    "The nodes' --history, the quota or a client's Compact can end the history."
-    " `meteora export --from-backup` reads older keys from a backup, and --from-archive from an archive"
+    "History is compacted by the nodes' --history setting, the quota, or a client's Compact call. `meteora export "
+    "--from-backup` reads older keys from a backup, and --from-archive from an archive"
 )
 """End of the message of `HistoryGone`."""
 

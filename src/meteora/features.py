@@ -110,6 +110,6 @@ def ensure_supported(level: int, where: str) -> None:
     """Raises `ReleaseTooOld` if this release does not know a feature level that was found in `where`."""
     if level > SUPPORTED_LEVEL:
         raise ReleaseTooOld(
-            f"{where} has feature level {level}, and this release knows levels up to {SUPPORTED_LEVEL}: start this "
-            "node with a release like that of the other members, meteora status tells which; its data is kept"
+            f"{where} has feature level {level}, but this release supports levels up to {SUPPORTED_LEVEL}: upgrade "
+            "this node to the other members' release, which meteora status shows; its data is kept"
         )

@@ -45,7 +45,7 @@ def _is_address(host: str) -> bool:
 
 async def _shared(key: object, look_up: Callable[[], _T]) -> _T:
     if key not in _running and len(_running) >= MAX_LOOKUPS:
-        raise OSError(f"{MAX_LOOKUPS} other names wait for DNS")
+        raise OSError(f"{MAX_LOOKUPS} other DNS lookups are pending")
     new: Future[_T] = Future()
     new.set_running_or_notify_cancel()  # A caller that gives up can't cancel it then.
     result: Future[_T] = _running.setdefault(key, new)

@@ -111,8 +111,8 @@ def load_pair(context: ssl.SSLContext, cert: PemFile, key: PemFile) -> None:
             context.load_cert_chain(cert_path, key_path, password=_reject_encrypted)
     except _Encrypted:
         raise ConfigurationError(
-            f"{key.name} is encrypted, and its password can't be entered: write it without one by "
-            f"`openssl pkey -in {_quoted(key.path)} -out NEW_FILE`"
+            f"{key.name} is encrypted, which is not supported: decrypt it with `openssl pkey -in {_quoted(key.path)} "
+            "-out NEW_FILE`"
         ) from None
     except (ssl.SSLError, ValueError) as error:
         raise ConfigurationError(_why_no_pair(cert, key, error)) from error
@@ -126,7 +126,7 @@ def why_not_for_grpc(certificate: "x509.Certificate") -> str | None:
     kind = _kind_of_key(certificate)
     if kind in _KEYS_OF_GRPC:
         return None
-    return f"its key is {kind}, and gRPC takes only RSA, or ECDSA on P-256 or P-384"
+    return f"its key is {kind}, and gRPC accepts only RSA, or ECDSA on P-256 or P-384"
 
 
 def _kind_of_key(certificate: "x509.Certificate") -> str:
@@ -163,15 +163,15 @@ def _without_pem(path: Path, data: bytes) -> str:
         return "is in UTF-16 without a byte order mark: save it as UTF-8"
     command = next((command for begin, command in _BINARY_FORMS.items() if re.match(begin, data, re.DOTALL)), None)
     if command is None:
-        return "holds no certificate and no key in PEM that can be read"
+        return "contains no readable PEM certificate or key"
     form = "PKCS#12" if command.startswith("pkcs12") else "DER"
-    return f"is in {form}, not in PEM: convert it by `openssl {command} -in {_quoted(path)} -out NEW_FILE`"
+    return f"is in {form}, not in PEM: convert it with `openssl {command} -in {_quoted(path)} -out NEW_FILE`"
 
 
 def _why_no_certificate(file: PemFile) -> str:
     if file.has_key and not file.has_certificate:
         return f"{file.name} holds a private key, and no certificate: were the two files swapped?"
-    return f"{file.name} holds no certificate in PEM that can be read"
+    return f"{file.name} contains no readable PEM certificate"
 
 
 def _why_no_pair(cert: PemFile, key: PemFile, error: Exception) -> str:
@@ -180,7 +180,7 @@ def _why_no_pair(cert: PemFile, key: PemFile, error: Exception) -> str:
     if not key.has_key:
         return f"{key.name} holds no private key{', but a certificate' if key.has_certificate else ''}"
     if b"OPENSSH PRIVATE KEY" in key.labels:
-        return f"{key.name} is in the form of OpenSSH: convert a copy of it by `ssh-keygen -p -m PEM -f COPY`"
+        return f"{key.name} is in OpenSSH format: convert a copy with `ssh-keygen -p -m PEM -f COPY`"
     reason = getattr(error, "reason", None) or "OpenSSL gives no reason"
     reason = _REASONS.get(reason, reason.lower().replace("_", " "))
     try:
@@ -199,13 +199,13 @@ def _mismatch(cert: PemFile, key: PemFile) -> str | None:
     try:
         public_key = load_pem_private_key(key.content, None).public_key()
     except (ValueError, TypeError, UnsupportedAlgorithm):
-        return f"{key.name} holds no private key in PEM that can be read"
+        return f"{key.name} contains no readable PEM private key"
     if public_key == chain[0].public_key():
         return None
     if any(public_key == each.public_key() for each in chain):
         return (
-            f"{cert.name} has its certificates in the wrong order: the one that belongs to {key.name} must be the "
-            "first, followed by those up to the CA"
+            f"{cert.name} has its certificates in the wrong order: the one that matches {key.name} must come first, "
+            "followed by the chain up to the CA"
         )
     return f"{key.name} does not belong to {cert.name}"
 

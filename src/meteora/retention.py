@@ -32,6 +32,6 @@ def parse_retention(text: str) -> Retention:
         if (seconds := parse_duration(plain)) >= 1:
             return Retention(seconds=seconds)
     raise ConfigurationError(
-        f"--history {text!r} names no history: expected a duration of a second or more, as in 24h; a number of "
-        f"revisions, as in 1000rev; or {UNTIL_COMPACT}"
+        f"--history {text!r} is invalid: expected a duration of a second or more, as in 24h; a number of revisions, "
+        f"as in 1000rev; or {UNTIL_COMPACT}"
     )

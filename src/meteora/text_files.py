@@ -97,7 +97,9 @@ def decoded(data: bytes, name: str) -> str:
         raise ConfigurationError(f"{name}:{line}: this is not {encoding.upper()}: save the text as UTF-8") from None
     if "\0" in text:
         line = text.count("\n", 0, text.index("\0")) + 1
-        raise ConfigurationError(f"{name}:{line}: there is a NUL byte, which no text has: save the text as UTF-8")
+        raise ConfigurationError(
+            f"{name}:{line}: there is a NUL byte, which is not valid in text: save the text as UTF-8"
+        )
     return text
 
 

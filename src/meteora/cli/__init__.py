@@ -39,7 +39,7 @@ _OF_NODES = frozenset({"rocksdict", "uvloop", "fcntl", "resource"})
 """Modules that only a node needs, and that some Pythons lack."""
 
 _EXAMPLES = examples(
-    "meteora start                 run a node, alone",
+    "meteora start                 run a single node",
     "meteora put greeting hello    set a key",
     "meteora get greeting          print its value",
     "meteora ls                    list the keys",
@@ -48,9 +48,9 @@ _EXAMPLES = examples(
 
 _EXIT_STATUS = listing(
     "Exit status",
-    "0  done",
-    "1  no such key or member, the request was rejected, the node could not start, or its disk is damaged",
-    "2  the command line or the configuration is wrong",
+    "0  success",
+    "1  no such key or member, the request was rejected, the node could not start, or its data is corrupt",
+    "2  the command line or the configuration is invalid",
     "3  no node served the request in time, or the outcome of a write is unknown",
 )
 
@@ -73,10 +73,10 @@ commands.offer(
     {
         "Run a node": ("start:start", "etcd.command:etcd", "configuration:config"),
         "Read and write keys": ("kv:put", "kv:get", "kv:ls", "kv:delete", "watch:watch", "transactions:txn"),
-        "See and undo the past": ("history:history", "history:undo", "transactions:compact"),
+        "View and undo changes": ("history:history", "history:undo", "transactions:compact"),
         "Coordinate programs": ("locks:lock", "locks:elect", "leases:lease"),
         "Inspect the cluster": ("cluster:status", "inspection:du", "inspection:top"),
-        "Change the members": ("cluster:add_member", "cluster:leave", "cluster:transfer"),
+        "Manage members": ("cluster:add_member", "cluster:leave", "cluster:transfer"),
         "Manage access": ("users:auth", "users:user", "users:role"),
         "Back up and move data": (
             "backup:backup",

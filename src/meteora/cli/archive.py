@@ -26,7 +26,7 @@ def _duration(text: str) -> float:
     except ValueError as error:
         raise click.BadParameter(f"{error}.") from None
     if seconds < 1:
-        raise click.BadParameter(f"{text!r} keeps no past: give a duration such as 14d.")
+        raise click.BadParameter(f"{text!r} is shorter than one second: specify a duration such as 14d.")
     return seconds
 
 
@@ -45,11 +45,11 @@ def _duration(text: str) -> float:
     type=_duration,
     default="14d",
     show_default=True,
-    help="Remove the files that only older moments need.",
+    help="Retention period. Files needed only for earlier points in time are deleted.",
 )
-@click.option("--metrics-address", metavar="HOST:PORT", type=TEXT, help="Export the lag there, for Prometheus.")
-@click.option("--list", "is_list", is_flag=True, help="Write nothing: print the moments that the archive covers.")
-@click.option("--verify", "is_check", is_flag=True, help="Do as --list, and read all files to find damage.")
+@click.option("--metrics-address", metavar="HOST:PORT", type=TEXT, help="Address for Prometheus lag metrics.")
+@click.option("--list", "is_list", is_flag=True, help="Print the time ranges that the archive covers, and exit.")
+@click.option("--verify", "is_check", is_flag=True, help="Like --list, but also check all files for corruption.")
 @with_output_format
 @with_options_of_client
 def archive(location: str, is_list: bool, is_check: bool, **options: Any) -> int:
@@ -101,9 +101,9 @@ def _show(location: str, *, reads_files: bool) -> int:
     for problem in problems:
         write_result(f"problem: {problem}", problem=problem)
     if problems:
-        raise click.ClickException("the archive is not intact: only the moments above can be read or restored")
+        raise click.ClickException("the archive is not intact: only the ranges listed above can be read or restored")
     if reads_files:
-        write_line("All files are whole.")
+        write_line("All files are intact.")
     return SUCCESS
 
 

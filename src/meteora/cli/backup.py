@@ -37,7 +37,7 @@ _PLACE: Final = ("address", "raft_port", "kv_port", "advertise_address")
 _PACKED: Final = {b"\x1f\x8b": "gzip", b"PK": "zip", b"\x28\xb5\x2f\xfd": "zstd", b"\xfd7zXZ": "xz", b"BZh": "bzip2"}
 """The first bytes of compressed files, with their programs."""
 
-_quiet = click.option("--quiet", "is_quiet", is_flag=True, help="No progress bar.")
+_quiet = click.option("--quiet", "is_quiet", is_flag=True, help="Hide the progress bar.")
 
 
 class _Summary(NamedTuple):
@@ -71,12 +71,12 @@ def _take(client: "Client", file: Path, serializable: bool, is_quiet: bool) -> i
 )
 @click.argument("file", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True), callback=dash_for_stdout)
 @click.option(
-    "--verify", "is_check", is_flag=True, help="Take no backup: check whether FILE is complete and undamaged."
+    "--verify", "is_check", is_flag=True, help="Check that FILE is complete and intact instead of taking a backup."
 )
 @click.option(
     "--serializable",
     is_flag=True,
-    help="Read from one node alone, even if it can't reach the others: the newest writes may be missing.",
+    help="Read a single node's data, even without a quorum. The latest writes may be missing.",
 )
 @_quiet
 @with_output_format
@@ -111,7 +111,7 @@ def backup(file: Path, is_check: bool, is_quiet: bool, **options: Any) -> int:
     "--skip-hash-check",
     "skips_hash",
     is_flag=True,
-    help="Accept a database of etcd without the hash of a snapshot, such as member/snap/db.",
+    help="Accept an etcd database that has no snapshot hash, such as member/snap/db.",
 )
 @_quiet
 @with_output_format
@@ -136,11 +136,11 @@ def restore(
     from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
 
     if file is not None and archive is not None:
-        raise click.UsageError("FILE and --from-archive exclude each other")
+        raise click.UsageError("FILE and --from-archive are mutually exclusive")
     if file is not None and str(file) != "-" and file.is_dir():
-        raise click.UsageError(f"{file} is a directory: name a backup's file, or an archive by --from-archive")
+        raise click.UsageError(f"{file} is a directory: specify a backup file, or use --from-archive for an archive")
     if archive is None and (revision is not None or at is not None):
-        raise click.UsageError("a backup has one moment: --revision and --at need --from-archive")
+        raise click.UsageError("a backup holds a single point in time: --revision and --at need --from-archive")
     raise_limit()
     config = checked(NodeConfig(**settings))
     if file is None:
@@ -206,8 +206,8 @@ def _warn_of_clock(saved_seconds: float | None, bump_revision: int | None) -> No
 
     if bump_revision is None and saved_seconds is not None and is_clock_before(saved_seconds):
         warn(
-            "this host's clock is earlier than the date of the data, so revisions and fences may be too low. If the "
-            "clock is wrong, set it, empty the directory, and restore again"
+            "this host's clock is behind the timestamp of the data, so revisions and fencing tokens may be too low. "
+            "If the clock is wrong, set it, empty the directory, and restore again"
         )
 
 
@@ -226,7 +226,7 @@ def _refuse_if_in_use(source: BufferedReader) -> None:
     try:
         fcntl.flock(source, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
-        raise BackupDamaged("a running etcd uses it: save a snapshot with etcdctl snapshot save") from None
+        raise BackupDamaged("it is in use by a running etcd: save a snapshot with etcdctl snapshot save") from None
     except OSError:
         return  # The file system has no locks, so no etcd runs on it.
 
@@ -239,8 +239,8 @@ def _summary_of_etcd(found: "Contents | Checked", **first_count: int) -> _Summar
     fields = {"format": "etcd", "revision": found.revision, "auth_enabled": found.is_auth_enabled}
     fields.update((f"{noun}s", count) for noun, count in counts.items())
     if found.header is None:
-        return _Summary(f"{counted} of etcd's revision {found.revision}; {auth}", fields)
-    text = f"{counted} of revision {found.revision}, in etcd's format; {auth}; {found.header}"
+        return _Summary(f"{counted} at etcd revision {found.revision}; {auth}", fields)
+    text = f"{counted} at revision {found.revision}, in etcd's format; {auth}; {found.header}"
     return _Summary(text, fields | asdict(found.header))
 
 
@@ -248,24 +248,26 @@ def warn_of_passwords(names: Sequence[str]) -> None:
     """Name the users that could not log in on an etcd with this data."""
     if names:
         warn(
-            f"etcd can't check the passwords of these users: {', '.join(names)}. Set them again, to 72 bytes at most, "
-            "on a node that runs by meteora etcd or with --bcrypt-cost, and take a new snapshot"
+            f"etcd can't check the passwords of these users: {', '.join(names)}. Reset the passwords (at most 72 "
+            "bytes) on a node started with meteora etcd or --bcrypt-cost, and take a new snapshot"
         )
 
 
 def _write_advice(contents: "Contents", config: NodeConfig) -> None:
     write_line("Start it with meteora etcd and this member's flags, and then the other members with theirs.")
-    write_line("Restore nothing on those; rename etcd's directory member to .member, and keep it as the way back.")
+    write_line(
+        "Do not restore on the other members: rename etcd's member directory to .member, and keep it for rollback."
+    )
     if contents.is_auth_enabled:
         write_line(
-            "Without certificates between peers, add each before it starts: "
-            "etcdctl --user root member add NAME --peer-urls URL"
+            "Without peer certificates, add each member before starting it: etcdctl --user root member add NAME "
+            "--peer-urls URL"
         )
     write_line(f"Or, without etcd's flags, and with -p on the other nodes: {_start_command(config)}")
     if contents.orphans:
         warn(f"{contents.orphans} keys name leases that the snapshot lacks: as in etcd, they stay until deleted")
     if contents.is_auth_enabled and not contents.has_root_password:
-        warn("root has no password: it can only log in by a certificate, on a node with --cert-users")
+        warn("root has no password and can only log in with a certificate, on a node with --cert-users")
 
 
 def _start_command(config: NodeConfig) -> str:
@@ -289,7 +291,9 @@ def _verified(file: Path, is_quiet: bool) -> _Summary:
         with seekable(source, None) as snapshot:
             found = verify_snapshot(snapshot, lambda position: show(position, size_bytes))
     if found.obstacles and found.header is None:
-        raise click.ClickException(f"{file} is complete, but a swap would fail: {'; '.join(found.obstacles)}")
+        raise click.ClickException(
+            f"{file} is complete, but an in-place migration would fail: {'; '.join(found.obstacles)}"
+        )
     warn_of_passwords(found.unknown_to_etcd)
     return _summary_of_etcd(found, change=found.changes)
 

@@ -53,7 +53,7 @@ async def check_etcd(client: "AsyncClient", command: tuple[str, ...]) -> int:
             raise click.ClickException(f"the snapshots can't be saved: {error.strerror}. Set TMPDIR") from error
         forecast = Forecast(unseen=fetched.silent)
         forecast.obstacles += [
-            f"Meteora serves at {each}: name only etcds, or stop that node" for each in fetched.nodes
+            f"{each} is a Meteora node: list only etcd endpoints, or stop that node" for each in fetched.nodes
         ]
         config = await asyncio.to_thread(_check_flags, forecast, command)
         if fetched.snapshots:
@@ -68,10 +68,10 @@ async def check_etcd(client: "AsyncClient", command: tuple[str, ...]) -> int:
     if wants_json():
         write_json(facts=facts, unseen=unseen, obstacles=obstacles)
     else:
-        for label, lines in (("", facts), ("not seen: ", unseen), ("obstacle: ", obstacles)):
+        for label, lines in (("", facts), ("not checked: ", unseen), ("blocker: ", obstacles)):
             for line in lines:
                 write_line(label + line)
-    write_line("Remove the obstacles before the swap." if forecast.obstacles else "No obstacle found.")
+    write_line("Fix the blockers before migrating." if forecast.obstacles else "No blockers found.")
     return FAILED if forecast.obstacles else SUCCESS
 
 

@@ -28,7 +28,7 @@ _COLUMNS = ("ID", "ROLE", "KV ADDRESS", "RAFT ADDRESS", "TERM", "APPLIED", "COMM
     type=click.Choice(["table", "text", "json"]),
     default="table",
     show_default=True,
-    help="For people, or for programs.",
+    help="Output format.",
 )
 @with_client
 def status(client: "Client", output_format: str) -> int:
@@ -48,7 +48,7 @@ def status(client: "Client", output_format: str) -> int:
 @click.option(
     "--force",
     is_flag=True,
-    help="Even if the remaining active members are no majority: the cluster stops working then.",
+    help="Remove the node even if this causes quorum loss, which makes the cluster unavailable.",
 )
 @with_client
 def leave(client: "Client", node_id: int, force: bool) -> int:
@@ -105,7 +105,7 @@ def as_table(cluster: "ClusterStatus") -> str:
     elif any(
         member.node_id == cluster.leader_id and not (member.progress or member.is_up) for member in cluster.members
     ):
-        lines.append(f"Node {cluster.leader_id} leads, according to the others.")
+        lines.append(f"Node {cluster.leader_id} is the leader, according to its peers.")
     lines.extend(f"{each}: stop that node, or correct the endpoints." for each in cluster.foreign_endpoints)
     if cluster.older_members:
         lines.append(f"Feature level {cluster.level}, until all members support a higher one: {cluster.older_members}.")
@@ -124,7 +124,7 @@ def _why_silent(member: "MemberStatus") -> str:
         return f"Node {member.node_id} was added, and has not joined yet."
     if member.is_up:
         cause = f"{member.kv_address} {member.failure or 'gave no answer'}".removesuffix(".")
-        return f"Node {member.node_id} is up, but not reachable from here: {cause}. Give -a an address that reaches it."
+        return f"Node {member.node_id} is up, but not reachable from here: {cause}. Pass a reachable address with -a."
     return f"Node {member.node_id} is down, or cut off from the nodes that answered."
 
 

@@ -37,7 +37,7 @@ _BY_KEY: Final = {setting.key: setting for setting in SETTINGS}
 _TYPE_WORDS: Final = {
     bool: "a boolean",
     int: "a number",
-    float: "a number with a fraction",
+    float: "a float",
     str: "a string",
     list: "an array",
 }
@@ -132,7 +132,7 @@ def _converted(setting: Setting, value: object) -> Any:
     if isinstance(value, list) and not all(isinstance(each, str) for each in value):
         raise ConfigurationError(f"{setting.key} has items that are not strings: expected {_expected(setting.kind)}")
     if isinstance(value, str) and "\0" in value:
-        raise ConfigurationError(f"{setting.key} contains a NUL, which no name, address or path may")
+        raise ConfigurationError(f"{setting.key} contains a NUL character, which is not allowed")
     try:
         return _type(setting).convert(tuple(value) if isinstance(value, list) else value, None, None)
     except click.BadParameter as error:
@@ -168,7 +168,7 @@ def _expected(kind: Kind) -> str:
         case WholeNumber():
             return f"a number from {kind.minimum} to {kind.maximum}, without quotes"
         case Count():
-            return "a number from 0, without quotes"
+            return "a non-negative integer, without quotes"
         case Seconds():
             return 'a number of seconds above 0, or a duration such as "10m"'
         case Choice(words):

@@ -48,7 +48,7 @@ def check(context: click.Context) -> int:
     if problems:
         return USAGE
     file = config_file(context)
-    write_line(f"{file.path if file else 'The configuration'} is fine.")
+    write_line(f"{file.path if file else 'The configuration'} is valid.")
     return SUCCESS
 
 
@@ -63,7 +63,7 @@ def check(context: click.Context) -> int:
     type=click.Choice(["text", "json", "toml"]),
     default="text",
     show_default=True,
-    help="A table for people, JSON for programs, or a file for --config.",
+    help="Output format. TOML output can be used with --config.",
 )
 @with_node_options
 @click.pass_context

@@ -25,8 +25,9 @@ _TLS_OPTIONS: Final = ("ca_file", "cert_file", "key_file", "server_name")
 
 
 _NAME_ALONE: Final = (
-    "--user takes only a name, because other processes can read a password in a command line. Use --password-file or "
-    "METEORA_PASSWORD, or type the password when asked. Change the password that you have just given."
+    "--user accepts only a name, because other processes can read a password on the command line. Use "
+    "--password-file or METEORA_PASSWORD, or type the password at the prompt. Change the password that you just "
+    "exposed."
 )
 
 
@@ -151,7 +152,7 @@ def with_options_of_client(command: Callable[..., int]) -> Callable[..., int]:
         envvar="METEORA_ENDPOINTS",
         show_default=True,
         show_envvar=True,
-        help="KV address of one or more nodes, with commas between; https:// turns on TLS.",
+        help="Comma-separated KV addresses of one or more nodes. https:// enables TLS.",
     )
     prefer = click.option(
         "--prefer",
@@ -160,7 +161,7 @@ def with_options_of_client(command: Callable[..., int]) -> Callable[..., int]:
         metavar="HOST:PORT[,...]",
         default="",
         envvar="METEORA_PREFER",
-        help="KV address of nodes that get reads, watches and backups first, such as a read replica.",
+        help="KV addresses to try first for reads, watches and backups, such as a read replica.",
     )
     server_name = click.option(
         "--server-name",
@@ -168,7 +169,7 @@ def with_options_of_client(command: Callable[..., int]) -> Callable[..., int]:
         type=TEXT,
         metavar="NAME",
         envvar="METEORA_SERVER_NAME",
-        help="Name in the nodes' certificates, if it is not the host in their address.",
+        help="Name to verify in server certificates, if it differs from the host in the address.",
     )
     timeout = click.option(
         "--timeout",
@@ -177,7 +178,7 @@ def with_options_of_client(command: Callable[..., int]) -> Callable[..., int]:
         type=seconds,
         default=5.0,
         show_default=True,
-        help="Time limit for all attempts together.",
+        help="Request timeout, including retries.",
     )
     user = click.option(
         "--user",
@@ -186,7 +187,8 @@ def with_options_of_client(command: Callable[..., int]) -> Callable[..., int]:
         type=TEXT,
         metavar="NAME",
         envvar="METEORA_USER",
-        help="Your user, if auth is enabled. The command asks for the password unless METEORA_PASSWORD has it.",
+        help="User name for authentication. Prompts for the password unless METEORA_PASSWORD or --password-file "
+        "is set.",
     )
     password_file = click.option(
         "--password-file",
@@ -194,13 +196,13 @@ def with_options_of_client(command: Callable[..., int]) -> Callable[..., int]:
         metavar="FILE",
         type=Location(path_type=Path, dir_okay=False, allow_dash=True),
         envvar="METEORA_PASSWORD_FILE",
-        help="File whose first line is the password of that user; - is stdin.",
+        help="Read the user's password from the first line of FILE; - is stdin.",
     )
 
     tls = (
-        _tls_option("--cacert", "ca_file", "CA of the nodes' certificates, or a node's own certificate. Turns on TLS."),
-        _tls_option("--cert", "cert_file", "Certificate for nodes that require one."),
-        _tls_option("--key", "key_file", "Key of that certificate."),
+        _tls_option("--cacert", "ca_file", "Trusted CA certificate, or a node's own certificate. Enables TLS."),
+        _tls_option("--cert", "cert_file", "Client certificate, for nodes that require one."),
+        _tls_option("--key", "key_file", "Private key for --cert."),
     )
     for option in reversed((address, prefer, *tls, server_name, timeout, user, password_file)):
         command = option(command)

@@ -55,24 +55,26 @@ def with_etcd(option: str, meaning: str) -> Callable[[Callable[..., Any]], Calla
             source = click.get_current_context().get_parameter_source("etcd_endpoints")
             if not etcd.endpoints and source is click.core.ParameterSource.COMMANDLINE:
                 # It comes from an unset variable of a script, which must not take success for a copy.
-                raise click.UsageError(f"{option} is empty: give the etcd's HOST:PORT")
+                raise click.UsageError(f"{option} is empty: specify etcd's HOST:PORT")
             try:
                 return command(*arguments, etcd=etcd if etcd.endpoints else None, **options)
             except Unauthenticated as error:
                 if not etcd.endpoints:
                     raise
-                advice = "Log in to the etcd by --etcd-user and --etcd-password-file, and to Meteora by --user"
+                advice = "Log in to etcd with --etcd-user and --etcd-password-file, and to Meteora with --user"
                 raise Unauthenticated(f"{error}. {advice}") from None
 
         file = Location(path_type=Path, dir_okay=False)
         for each in (
             click.option(
-                "--etcd-password-file", metavar="FILE", type=file, help="File whose first line is its password."
+                "--etcd-password-file", metavar="FILE", type=file, help="File whose first line is the etcd password."
             ),
-            click.option("--etcd-user", "etcd_username", metavar="NAME", type=TEXT, help="User of the etcd."),
-            click.option("--etcd-key", "etcd_key_file", metavar="FILE", type=file, help="Key of that certificate."),
-            click.option("--etcd-cert", "etcd_cert_file", metavar="FILE", type=file, help="Certificate for the etcd."),
-            click.option("--etcd-cacert", "etcd_ca_file", metavar="FILE", type=file, help="CA of the etcd."),
+            click.option("--etcd-user", "etcd_username", metavar="NAME", type=TEXT, help="User name for etcd."),
+            click.option("--etcd-key", "etcd_key_file", metavar="FILE", type=file, help="Private key for --etcd-cert."),
+            click.option(
+                "--etcd-cert", "etcd_cert_file", metavar="FILE", type=file, help="Client certificate for etcd."
+            ),
+            click.option("--etcd-cacert", "etcd_ca_file", metavar="FILE", type=file, help="CA certificate for etcd."),
             click.option(option, "etcd_endpoints", metavar="HOST:PORT[,...]", type=TEXT, default="", help=meaning),
         ):
             with_options = each(with_options)
@@ -135,4 +137,4 @@ def _show_begin(copied: "Copied") -> None:
         leases=copied.leases,
         revision=copied.revision,
     )
-    click.echo("copying further changes; stop the clients of the source, then press Ctrl-C", err=True)
+    click.echo("copying further changes; stop the source cluster's clients, then press Ctrl-C", err=True)

@@ -25,14 +25,15 @@ _of_data_directory: Final[Callable[[Callable[..., Any]], Callable[..., Any]]] = 
     envvar="METEORA_DATA_DIRECTORY",
     show_default=True,
     show_envvar=True,
-    help="Directory of the node's data.",
+    help="The node's data directory.",
 )
 
 with_bump_revision: Final[Callable[[Callable[..., Any]], Callable[..., Any]]] = click.option(
     "--bump-revision",
     metavar="NUMBER",
     type=click.IntRange(min=1),
-    help="Raise the revision by this much, and not by the clock. It must pass all that clients have seen.",
+    help="Increase the revision by this amount instead of deriving it from the clock. The result must exceed "
+    "every revision that clients have seen.",
 )
 
 
@@ -43,8 +44,8 @@ def write_first_revision(revision: int, **more_json: str) -> None:
     write_result(f"Revisions continue from {revision}.", first_revision=revision, **more_json)
     if is_long(revision):
         warn(
-            "these revisions have more than 14 digits, so clients in Lua, such as APISIX, round them: for those, "
-            "export the keys and import them into a new cluster"
+            "these revisions have more than 14 digits, so Lua clients such as APISIX round them: if you use such "
+            "clients, export the keys and import them into a new cluster"
         )
     ahead_seconds = seconds_ahead(revision)
     if ahead_seconds > 0:
@@ -78,11 +79,11 @@ def verify(data_directory: Path) -> int:
     "--force-new-cluster",
     is_flag=True,
     required=True,
-    help="Required, so that no one makes a new cluster by mistake.",
+    help="Required, to prevent creating a new cluster by accident.",
 )
 @_of_data_directory
 @with_bump_revision
-@click.option("--yes", "is_agreed", is_flag=True, help="Do not ask.")
+@click.option("--yes", "is_agreed", is_flag=True, help="Skip the confirmation prompt.")
 @with_output_format
 def recover(force_new_cluster: bool, data_directory: Path, bump_revision: int | None, is_agreed: bool) -> int:  # noqa: ARG001  required only as a confirmation
     """Make a new cluster of one stopped node, when a majority of its cluster is lost for good.
@@ -110,9 +111,10 @@ def recover(force_new_cluster: bool, data_directory: Path, bump_revision: int | 
         cluster_id = new_cluster.make()
     write_first_revision(new_cluster.revision, cluster_id=f"{cluster_id:016x}")
     write_line(
-        f"Node {prospect.node_id} is cluster {cluster_id:016x} by itself: start it as before, with the same id. "
-        "Others join with an empty directory, and with -p in place of --initial-cluster, because an old list can "
-        "found an empty cluster. Under `meteora etcd`, they need the flags that `etcdctl member add` prints."
+        f"Node {prospect.node_id} now forms the single-node cluster {cluster_id:016x}: start it as before, with the "
+        "same id. Other nodes join with an empty directory and -p instead of --initial-cluster, because an old "
+        "member list can bootstrap an empty cluster. Under `meteora etcd`, they need the flags that `etcdctl member "
+        "add` prints."
     )
     return SUCCESS
 
@@ -134,30 +136,36 @@ def downgrade(data_directory: Path) -> int:
         write_line(f"Release 0.2.0 can start the node in {data_directory}.")
     else:
         write_line(
-            f"{data_directory} has the layout of 0.5.0 and 0.6.0. Back up all of it: member/ lacks the data now."
+            f"{data_directory} has the layout of 0.5.0 and 0.6.0. Back up the whole directory: the data is no longer "
+            "in member/."
         )
     return SUCCESS
 
 
 def _agrees() -> bool:
     try:
-        return click.confirm("Make a new cluster of this node?", err=wants_json())
+        return click.confirm("Create a new cluster from this node?", err=wants_json())
     except click.Abort:
-        raise click.ClickException("no answer, so nothing was changed: without a terminal, agree by --yes") from None
+        raise click.ClickException(
+            "no answer, so nothing was changed: without a terminal, confirm with --yes"
+        ) from None
 
 
 def _warnings(prospect: "Prospect", data_directory: Path) -> Iterator[str]:
     """Yield the facts to know before the change."""
     node_id, commit_index, last_index = prospect.node_id, prospect.commit_index, prospect.last_index
     if prospect.was_begun:
-        yield f"An earlier run was interrupted and continues: node {node_id} in {data_directory} becomes a new cluster."
+        yield (
+            f"An earlier run was interrupted and will resume: node {node_id} in {data_directory} becomes a new cluster."
+        )
         yield from _divergence_in(prospect)
         return
     yield f"Node {node_id} in {data_directory}, a member of cluster {prospect.cluster_id:016x}, becomes a new cluster."
     yield (
-        f"- Its log ends at entry {last_index}, of term {prospect.last_term}. Entries that only others have are lost, "
-        "even if acknowledged: choose the node whose log ends in the highest term, and of those the log that ends last."
-        " If old copies have elected a leader, first choose the history with the writes that you need."
+        f"- Its log ends at entry {last_index}, of term {prospect.last_term}. Entries that only other members have "
+        "are lost, even if acknowledged: choose the node whose last entry has the highest term, then the highest "
+        "index. If nodes started from old copies have elected a leader, first choose the history with the writes "
+        "that you need."
     )
     if last_index > commit_index:
         yield (
@@ -168,15 +176,15 @@ def _warnings(prospect: "Prospect", data_directory: Path) -> Iterator[str]:
     for member_id, member in sorted(prospect.given_up.items()):
         yield f"- Node {member_id} at {member.raft_address} is removed; it can only join with an empty directory."
     yield (
-        "- The new cluster has another id, so the two never exchange data. If a majority of the old one still runs, "
-        "there will be two clusters, and clients may use both. Stop the old one for good first."
+        "- The new cluster has a different id, so it never exchanges data with the old one. If a quorum of the old "
+        "cluster is still running, clients may use both (split brain). Stop the old cluster permanently first."
     )
-    yield "- The revision jumps, and the history of the keys is compacted: watches from before end."
+    yield "- The revision jumps, and the key history is compacted, so existing watches can't resume."
     yield "- Only a copy of the directory can undo this."
 
 
 def _divergence_in(prospect: "Prospect") -> Iterator[str]:
     if prospect.divergence:
-        yield f"- Its state differs from the other members', and stays as it is: {prospect.divergence}"
+        yield f"- Its state differs from the other members' and will not be repaired: {prospect.divergence}"
     elif prospect.is_unconfirmed:
-        yield "- No peer has confirmed its state. If that was copied from another directory, choose another node."
+        yield "- No peer has confirmed its state. If the state was copied from another directory, choose another node."

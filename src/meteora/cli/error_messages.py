@@ -9,7 +9,7 @@ from typing import Final
 import click
 from click.core import ParameterSource
 
-RECOVERY_ADVICE: Final = "If a majority is lost for good, see `meteora recover --help`"
+RECOVERY_ADVICE: Final = "If quorum is permanently lost, see `meteora recover --help`"
 
 
 def words_of(error: click.UsageError) -> str:

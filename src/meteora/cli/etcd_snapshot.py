@@ -22,8 +22,7 @@ if TYPE_CHECKING:
     from meteora.offline.to_etcd import Target, Written
 
 _RULE: Final = (
-    "Compare a majority of the voters, all stopped, and take the member with the highest term; of those, the one "
-    "with the highest entry."
+    "Compare a majority of the voters, all stopped, and use the member with the highest term, then the highest entry."
 )
 
 
@@ -46,7 +45,7 @@ _RULE: Final = (
     metavar="DIRECTORY",
     multiple=True,
     type=click.Path(path_type=Path, file_okay=False),
-    help="Read the directory of a stopped member. Of several, the command takes the right one.",
+    help="Data directory of a stopped member. If repeated, the most up-to-date member is used.",
 )
 @click.option(
     "--from-backup",
@@ -59,9 +58,9 @@ _RULE: Final = (
     "--salvage",
     "is_salvage",
     is_flag=True,
-    help="Accept a damaged log, a copy of a running node, or a removed member. Writes may be missing.",
+    help="Accept a corrupt log, a copy of a running node, or a removed member. Writes may be missing.",
 )
-@click.option("--quiet", "is_quiet", is_flag=True, help="No progress bar.")
+@click.option("--quiet", "is_quiet", is_flag=True, help="Hide the progress bar.")
 @with_output_format
 def etcd_snapshot(
     file: Path | None, directories: tuple[Path, ...], backup: Path | None, is_salvage: bool, is_quiet: bool
@@ -73,9 +72,9 @@ def etcd_snapshot(
     It then prints the command that restores FILE on each member.
     """
     if bool(directories) == (backup is not None):
-        raise click.UsageError("name the data either by -d or by --from-backup")
+        raise click.UsageError("specify exactly one of -d and --from-backup")
     if is_salvage and backup is not None:
-        raise click.UsageError("--salvage reads a data directory: name it by -d")
+        raise click.UsageError("--salvage reads a data directory: specify it with -d")
     from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
 
     raise_limit()
@@ -105,7 +104,7 @@ def _from_backup(backup: Path, file: Path | None, is_quiet: bool) -> None:
     from meteora.offline.way_back import general_steps  # noqa: PLC0415  likewise
 
     if file is None:
-        raise click.UsageError("name the FILE to write")
+        raise click.UsageError("specify the FILE to write")
     if str(file) != "-" and file.exists() and backup.exists() and file.samefile(backup):
         raise click.UsageError("FILE would replace the backup: choose another one")
     with opened_backup(backup) as (source, _), _target(file, is_quiet) as target:
@@ -125,7 +124,7 @@ def _from_members(directories: Sequence[Path], file: Path | None, is_salvage: bo
             for root in dict.fromkeys(directories)
         ]
         if len({member.identity.cluster_id for member in members}) > 1:
-            raise click.ClickException("these directories are of different clusters")
+            raise click.ClickException("these directories belong to different clusters")
         best = max(members, key=lambda member: member.rank)
         for member in members:
             term, index = member.rank
@@ -139,20 +138,20 @@ def _from_members(directories: Sequence[Path], file: Path | None, is_salvage: bo
         if is_salvage:
             _say(f"Salvage {_name(best)}, unless another member or a backup has newer data.", file)
         elif best.is_majority([member.identity for member in members]):
-            _say(f"Take {_name(best)}: it has every acknowledged write.", file)
+            _say(f"Use {_name(best)}: it has every acknowledged write.", file)
         else:
             _say(_RULE, file)
         if file is None:
             return
         if not best.knows_itself:
-            raise click.ClickException(f"{_name(best)} has not caught up since it joined: take another member")
+            raise click.ClickException(f"{_name(best)} has not caught up since it joined: use another member")
         with _target(file, is_quiet) as target:
             written = convert_member(best, target)
         _report(written, restore_steps(_in_commands(file), best, members), file)
         if is_salvage:
             warn(
                 f"salvaged up to revision {written.revision}: any later writes are missing, even acknowledged ones. "
-                "If clients have seen higher revisions, give etcdutl --bump-revision and --mark-compacted"
+                "If clients have seen higher revisions, run etcdutl with --bump-revision and --mark-compacted"
             )
             warn(
                 "changes to users and roles may be missing even at the latest revision, and authentication may be off: "

@@ -54,18 +54,18 @@ _file = click.argument(
 )
 @_file
 @click.option("--prefix", default="", metavar="PREFIX", help="Only keys that begin with PREFIX.")
-@click.option("--serializable", is_flag=True, help="Read from one node alone, even if it can't reach the others.")
-@click.option("--without-leased", is_flag=True, help="Leave out keys with a lease, such as those of locks.")
+@click.option("--serializable", is_flag=True, help="Read a single node's data, even without a quorum.")
+@click.option("--without-leased", is_flag=True, help="Skip keys attached to a lease, such as lock keys.")
 @with_moment
 @click.option(
     "--from-backup",
     "backup",
     metavar="BACKUP",
     type=click.Path(path_type=Path, dir_okay=False, allow_dash=True),
-    help="Read a backup or a snapshot of etcd, and no cluster; - is stdin.",
+    help="Read a backup or an etcd snapshot instead of a cluster; - is stdin.",
 )
 @with_archive
-@with_etcd("--to-etcd", "Copy the cluster, with its leases, to an etcd without keys, and follow it until Ctrl-C.")
+@with_etcd("--to-etcd", "Copy the cluster, including leases, to an empty etcd, and mirror changes until Ctrl-C.")
 @with_output_format
 @with_options_of_client
 def export(
@@ -85,7 +85,7 @@ def export(
     if backup is None:
         return _export_cluster(file=file, prefix=prefix, revision=revision, **options)
     if options["at"] is not None or options["etcd"] is not None:
-        raise click.UsageError("--from-backup reads no cluster: leave out --at and --to-etcd")
+        raise click.UsageError("--from-backup does not connect to a cluster: leave out --at and --to-etcd")
     if str(file) != "-" and file.exists() and backup.exists() and file.samefile(backup):
         raise click.UsageError("FILE would replace the backup: choose another one")
     from meteora.offline.export import export_backup  # noqa: PLC0415  takes long to load
@@ -122,9 +122,9 @@ def _export_cluster(
         )
         return _write_pairs(file, pairs, prefix)
     if prefix or str(file) != "-":
-        raise click.UsageError("--to-etcd copies all keys to the etcd: leave out FILE and --prefix")
+        raise click.UsageError("--to-etcd copies all keys to etcd: leave out FILE and --prefix")
     if revision is not None or at is not None:
-        raise click.UsageError("--to-etcd copies the present: leave out --revision and --at")
+        raise click.UsageError("--to-etcd copies the current state: leave out --revision and --at")
     if without_leased:
         raise click.UsageError("--to-etcd copies keys with their leases: leave out --without-leased")
     return asyncio.run(copy_to(etcd, client))
@@ -178,8 +178,8 @@ def _write_pairs(file: Path, pairs: Iterable[tuple[bytes, bytes]], prefix: str) 
     ),
 )
 @_file
-@click.option("--quiet", "is_quiet", is_flag=True, help="No progress bar.")
-@with_etcd("--from-etcd", "Copy an etcd, with its leases and revisions, to a new cluster, and follow it until Ctrl-C.")
+@click.option("--quiet", "is_quiet", is_flag=True, help="Hide the progress bar.")
+@with_etcd("--from-etcd", "Copy etcd's keys, leases and revisions to a new cluster, and mirror changes until Ctrl-C.")
 @with_output_format
 @with_async_client
 async def import_(client: "AsyncClient", file: Path, is_quiet: bool, etcd: Etcd | None) -> int:
@@ -190,7 +190,7 @@ async def import_(client: "AsyncClient", file: Path, is_quiet: bool, etcd: Etcd 
     """
     if etcd is not None:
         if str(file) != "-":
-            raise click.UsageError("--from-etcd reads no file: leave out FILE")
+            raise click.UsageError("--from-etcd does not read a file: leave out FILE")
         return await copy_from(etcd, client)
     with ExitStack() as parts:
         source, size_bytes = _opened(file, parts)
@@ -253,7 +253,7 @@ class Puts:
             pairs = _decoded(lines, first_number)
         except ValueError as error:
             await self.finish()
-            done = f"those before {first_number} were put" if self.done_lines else "nothing was put"
+            done = f"the lines before line {first_number} were imported" if self.done_lines else "nothing was imported"
             raise click.ClickException(f"{error}; {done}") from None
         size_bytes = sum(map(len, lines))
         self._allow_for(size_bytes + sum(batch.size_bytes for batch in self._in_progress))

@@ -25,7 +25,7 @@ def replaced(file: Path) -> Iterator[BinaryIO]:
     separate temporary files.
     """
     if file.exists() and not file.is_file():
-        raise click.ClickException(f"{file} is not a regular file: name another one, or - for standard output")
+        raise click.ClickException(f"{file} is not a regular file: specify another path, or - for standard output")
     # Replace the file that a link names, not the link.
     place = Path(os.path.realpath(file))
     partial = place.with_name(f"{place.name}.{secrets.token_hex(6)}.partial")

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 _CHANGES: Final = ("create", "revert", "delete")
 """The actions of a plan that change a key."""
 
-_WHY_SKIPPED: Final = {"leased": "has a lease, or had one", "changed": "changed again since"}
+_WHY_SKIPPED: Final = {"leased": "has a lease, or had one", "changed": "modified later"}
 
 
 def _archived_history(archive: str, *, key: str, is_prefix: bool, limit: int | None, **_: Any) -> int:
@@ -76,7 +76,7 @@ def _write_changes(changes: Iterable["PastChange"]) -> bool:
 def _no_change(name: bytes, *, is_prefix: bool) -> str:
     what = "keys that begin with" if is_prefix else "the key"
     hint = "" if is_prefix else ": add --prefix for all keys that begin with it"
-    return f"no change of {what} '{readable_key(name)}'{hint}"
+    return f"no changes to {what} '{readable_key(name)}'{hint}"
 
 
 @click.command(
@@ -88,14 +88,17 @@ def _no_change(name: bytes, *, is_prefix: bool) -> str:
     )
 )
 @click.argument("revision", type=REVISION, required=False)
-@click.option("--prefix", metavar="PREFIX", help="Return all keys that begin with PREFIX to an earlier state.")
+@click.option("--prefix", metavar="PREFIX", help="Revert all keys that begin with PREFIX to an earlier state.")
 @click.option(
-    "--to", metavar="REVISION_OR_TIME", type=TEXT, help='That state: a revision, "15m ago", 14:30, or a date and time.'
+    "--to",
+    metavar="REVISION_OR_TIME",
+    type=TEXT,
+    help='State to revert to: a revision, "15m ago", 14:30, or a date and time.',
 )
-@click.option("--skip-changed", is_flag=True, help="With REVISION: leave out keys that were changed again since.")
-@click.option("--key-by-key", is_flag=True, help="Make a revision for each key, as Kubernetes needs. Not atomic.")
-@click.option("--dry-run", "is_dry", is_flag=True, help="Print the changes, and make none.")
-@click.option("-y", "--yes", "is_agreed", is_flag=True, help="Don't ask.")
+@click.option("--skip-changed", is_flag=True, help="With REVISION: skip keys that were modified later.")
+@click.option("--key-by-key", is_flag=True, help="Use one revision per key, as Kubernetes requires. Not atomic.")
+@click.option("--dry-run", "is_dry", is_flag=True, help="Print the changes without applying them.")
+@click.option("-y", "--yes", "is_agreed", is_flag=True, help="Skip the confirmation prompt.")
 @with_archive
 @with_output_format
 @with_client
@@ -118,9 +121,9 @@ def undo(
     --key-by-key, each key is an undo of its own.
     """
     if skip_changed and revision is None:
-        raise click.UsageError("--skip-changed needs REVISION: --prefix and --to take back all newer changes")
+        raise click.UsageError("--skip-changed needs REVISION: --prefix and --to revert all newer changes")
     if {prefix is None, to is None} != {revision is not None}:
-        raise click.UsageError("give either REVISION, or --prefix and --to")
+        raise click.UsageError("specify either REVISION, or --prefix and --to")
     name = None if prefix is None else os.fsencode(prefix)
     moment = int(to) if to is not None and to.strip().isdecimal() else to
     if archive is None:
@@ -138,12 +141,14 @@ def undo(
     if is_dry or not any(counts[action] for action in _CHANGES):
         return SUCCESS
     if not (is_agreed or _agrees()):
-        raise click.ClickException("nothing was changed" if is_terminal() else "nothing was changed: agree by --yes")
+        raise click.ClickException(
+            "nothing was changed" if is_terminal() else "nothing was changed: confirm with --yes"
+        )
     if key_by_key:
         _undo_by_key(client, plan, archived)
     else:
         made = archived.apply() if archived else client.undo(plan, skip_changed=skip_changed)
-        write_result(f"Done, as revision {made}. `meteora undo {made}` takes it back.", revision=made)
+        write_result(f"Applied as revision {made}. `meteora undo {made}` reverts it.", revision=made)
     return SUCCESS
 
 
@@ -162,7 +167,7 @@ def _undo_by_key(client: "Client", plan: "UndoPlan", archived: "ArchiveUndo | No
     except (RequestError, KeyboardInterrupt):
         # A time such as "5m ago" would select another state at the next run.
         state = "" if plan.prefix is None else f" with --to {plan.to_revision}"
-        warn(f"some keys may be back already: for the others, run the command again{state}")
+        warn(f"some keys may already be reverted: to revert the rest, run the command again{state}")
         raise
     for key, reason in kept.items():
         write_result(f"skip   {readable_key(key)} ({reason})", action="skipped", key=key, reason=reason)
@@ -201,8 +206,8 @@ def _why_refused(plan: "UndoPlan") -> str:
 
     conflict = UndoConflict([step.key for step in plan.steps if step.action == "changed"], plan.to_revision + 1)
     return (
-        f"{conflict}. Keep them by --skip-changed. Or use --prefix PREFIX --to {plan.to_revision}, which takes back all"
-        " newer changes under PREFIX, and deletes its newer keys"
+        f"{conflict}. Use --skip-changed to keep the modified keys. Or use --prefix PREFIX --to {plan.to_revision}, "
+        "which reverts all newer changes under PREFIX and deletes newer keys"
     )
 
 

@@ -48,10 +48,15 @@ def _with_rows(*, depth: int, limit: int) -> Callable[[Callable[..., int]], Call
         kind = click.IntRange(1, 1_000)
         return click.option(name, metavar="COUNT", type=kind, default=default, show_default=True, help=meaning)
 
-    depths = number("--depth", depth, "Parts of a key that form its row.")
-    limits = number("--limit", limit, "Rows in a table.")
+    depths = number("--depth", depth, "Number of key segments to group by.")
+    limits = number("--limit", limit, "Maximum rows per table.")
     separator = click.option(
-        "--separator", metavar="TEXT", default="/", show_default=True, callback=_separator, help="Ends a part of a key."
+        "--separator",
+        metavar="TEXT",
+        default="/",
+        show_default=True,
+        callback=_separator,
+        help="Key segment separator.",
     )
     return lambda command: depths(separator(limits(with_output_format(with_json_flag(command)))))
 
@@ -84,7 +89,7 @@ def du(client: "Client", /, prefix: str, **rows: Any) -> int:
     write_line(f"The history takes {whole.history_bytes / max(all_bytes, 1):.0%} of {size_text(all_bytes)}.")
     write_line("Sizes are before compression, so they differ from what the quota counts.")
     if usage.is_approximate:
-        write_line("There are many prefixes, so the numbers of a row may be too low.")
+        write_line("There are too many prefixes to count exactly, so a row's numbers may be too low.")
     return SUCCESS
 
 
@@ -100,16 +105,16 @@ def _others(total: "PrefixUsage", rows: Sequence["PrefixUsage"]) -> list[int]:
     type=SecondsRange(0.1, 60),
     default=2.0,
     show_default=True,
-    help="Length of a sample.",
+    help="Duration of each sample.",
 )
 @click.option(
     "--samples",
     metavar="COUNT",
     type=click.IntRange(min=1),
-    help="End after so many. Default: one; for tables on a terminal, until Ctrl-C.",
+    help="Exit after this many samples. Default: 1, or until Ctrl-C for text output on a terminal.",
 )
 @click.option(
-    "--by", type=click.Choice(["requests", "bytes"]), default="requests", show_default=True, help="Order of the rows."
+    "--by", type=click.Choice(["requests", "bytes"]), default="requests", show_default=True, help="Sort order."
 )
 @_with_rows(depth=2, limit=10)
 @with_client
@@ -154,7 +159,7 @@ def _activity_as_text(activity: "Activity") -> str:
             ),
         ],
     )
-    head = "{} reads, {} writes and {} a second".format(*rates(activity.total))
+    head = "{} reads, {} writes and {} per second".format(*rates(activity.total))
     return "\n\n".join([head, *(table(_without_empty_columns(rows)) for rows in tables if len(rows) > 1)])
 
 

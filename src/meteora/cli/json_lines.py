@@ -44,7 +44,7 @@ def decode_pair(line: bytes) -> tuple[bytes, bytes]:
         raise ValueError("it is not a JSON object")
     pair = _bytes_of(fields, "key"), _bytes_of(fields, "value")
     if fields:
-        raise ValueError(f"{min(fields)!r} is unknown: expected key and value, either with {_BASE64}")
+        raise ValueError(f"{min(fields)!r} is unknown: expected key and value, each with an optional {_BASE64} suffix")
     return pair
 
 

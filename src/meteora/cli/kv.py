@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     "ttl_seconds",
     metavar="DURATION",
     type=seconds,
-    help="Delete the key after this time, and never earlier: seconds, or as in 90s, 10m, 7d.",
+    help="Time to live, in seconds or with a unit (90s, 10m, 7d). The key never expires early.",
 )
 @with_client
 def put(client: "Client", key: str, value: str, ttl_seconds: float | None) -> int:
@@ -66,7 +66,7 @@ def _get_archived(
     archive: str, *, key: str, is_prefix: bool, revision: int | None, at: str | None, **others: Any
 ) -> int:
     if others["serializable"]:
-        raise click.UsageError("--from-archive reads no node: leave out --serializable")
+        raise click.UsageError("--from-archive does not connect to a node: leave out --serializable")
     name = os.fsencode(key)
     with archived_pairs(archive, selecting(name, is_prefix=is_prefix), revision, at) as pairs:
         if is_prefix:
@@ -85,7 +85,7 @@ def _write_entry(revision: int, key: bytes | str, value: bytes) -> None:
 
 def _write_past(key: bytes, value: bytes | None) -> int:
     if value is None:
-        raise click.ClickException(f"there was no key '{readable(key)}' then")
+        raise click.ClickException(f"there was no key '{readable(key)}' at that point")
     return _write_value(key, value)
 
 
@@ -110,9 +110,9 @@ def _write_value(key: bytes, value: bytes) -> int:
 @click.option(
     "--serializable",
     is_flag=True,
-    help="Read from one node alone, even if it can't reach the others. Prints the possible staleness on stderr.",
+    help="Read a single node's data, even without a quorum. Prints the maximum staleness to stderr.",
 )
-@click.option("--prefix", "is_prefix", is_flag=True, help="Print all keys that begin with KEY, one a line.")
+@click.option("--prefix", "is_prefix", is_flag=True, help="Print all keys that begin with KEY, one per line.")
 @with_moment
 @with_output_format
 @or_from_archive(_get_archived)
@@ -129,10 +129,10 @@ def get(
     """
     is_past = revision is not None or at is not None
     if serializable and is_past:
-        raise click.UsageError("--serializable reads only the present: leave out --revision and --at")
+        raise click.UsageError("--serializable reads only the current state: leave out --revision and --at")
     if is_prefix:
         if serializable:
-            raise click.UsageError("--prefix and --serializable exclude each other")
+            raise click.UsageError("--prefix and --serializable are mutually exclusive")
         for entry in client.entries(os.fsencode(key), revision=revision, at=at):
             _write_entry(entry.revision, entry.key, entry.value)
         return SUCCESS
@@ -174,7 +174,7 @@ def ls(client: "Client", /, *, prefix: str, **selection: Any) -> int:
 
 @click.command(epilog=examples("meteora delete greeting", "meteora delete --prefix settings/"))
 @click.argument("key")
-@click.option("--prefix", "is_prefix", is_flag=True, help="Remove all keys that begin with KEY, and print how many.")
+@click.option("--prefix", "is_prefix", is_flag=True, help="Delete all keys that begin with KEY, and print the count.")
 @with_output_format
 @with_client
 def delete(client: "Client", key: str, is_prefix: bool) -> int:
@@ -210,4 +210,4 @@ def _age_of(read: "SerializableRead") -> str:
         return "the age of this value is unknown"
     if read.staleness_seconds is None:
         return f"as of entry {read.applied_index}; its age is unknown: the node has had no leader since its start"
-    return f"as of entry {read.applied_index}; writes of the last {read.staleness_seconds:.3f} s may be missing"
+    return f"as of entry {read.applied_index}; writes from the last {read.staleness_seconds:.3f} s may be missing"

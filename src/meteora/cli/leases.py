@@ -45,7 +45,7 @@ def revoke(client: "Client", lease_id: str) -> int:
     try:
         number = int(lease_id, 16)
     except ValueError:
-        raise click.UsageError(f"{lease_id!r} is not the id of a lease: `meteora lease list` prints the ids") from None
+        raise click.UsageError(f"{lease_id!r} is not a lease id: `meteora lease list` prints the ids") from None
     client.revoke_lease(number)
     write_line("OK")
     return SUCCESS

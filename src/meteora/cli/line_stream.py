@@ -67,10 +67,10 @@ class LineStream:
             if b"\0" in text:
                 if text.startswith(_BACKUP_BEGINNING):
                     raise ConfigurationError(
-                        f"{self._name} is a backup: `meteora export --from-backup` makes lines to import of it, and"
-                        " `meteora restore` a new cluster"
+                        f"{self._name} is a backup: convert it for import with `meteora export --from-backup`, or "
+                        "create a new cluster from it with `meteora restore`"
                     )
-                raise ConfigurationError(f"{self._name} has a NUL byte, so it is not text in UTF-8")
+                raise ConfigurationError(f"{self._name} has a NUL byte, so it is not UTF-8 text")
             yield text
             data = await self._read()
 

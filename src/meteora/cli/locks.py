@@ -32,13 +32,13 @@ _ttl = click.option(
     type=seconds,
     default=10.0,
     show_default=True,
-    help="Time without contact to this host after which another one can take over.",
+    help="Lease TTL. Another host can take over after this host has been unreachable for this long.",
 )
 _value = click.option(
     "--value",
     type=TEXT,
     metavar="TEXT",
-    help="Text that shows others which process it is.  [default: host name and process id]",
+    help="Text that identifies this process to other clients.  [default: host name and process id]",
 )
 _settings: Final = {"allow_interspersed_args": False}
 """Options after the name belong to COMMAND."""
@@ -55,7 +55,7 @@ _settings: Final = {"allow_interspersed_args": False}
     "wait_seconds",
     metavar="DURATION",
     type=SecondsRange(min=0),
-    help="Longest time to wait for the lock.",
+    help="Maximum time to wait for the lock.",
 )
 @click.argument("name", type=TEXT)
 @_command
@@ -86,7 +86,7 @@ async def lock(
     COMMAND itself ends. A revoked lock passes on before the processes have ended: use METEORA_FENCE against that.
     """
     if not command:
-        raise click.UsageError("name a command to run: meteora lock NAME COMMAND")
+        raise click.UsageError("specify a command to run: meteora lock NAME COMMAND")
     locked = _locked(command)
 
     async def hold() -> int:
@@ -123,7 +123,7 @@ async def elect(client: "AsyncClient", name: str, command: Sequence[str], ttl_se
         )
     leader = await client.leader(name)
     if leader is None:
-        raise click.ClickException(f"there is no leader under {name}")
+        raise click.ClickException(f"there is no leader in election {name}")
     write_result(readable(leader.value), value=leader.value)
     return SUCCESS
 

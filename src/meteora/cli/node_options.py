@@ -161,7 +161,7 @@ def warnings_of(environment: Mapping[str, str]) -> Iterator[str]:
         yield f"only `meteora etcd` reads etcd's variables, so these have no effect: {', '.join(of_etcd)}"
     for name in sorted(environment):
         if name.startswith("\ufeffMETEORA_"):
-            yield f"{name[1:]} is not set: its name begins with a byte order mark, as in a file that is saved with one"
+            yield f"{name[1:]} is not set: its name begins with a byte order mark, probably from an environment file"
         if is_service_link(name, environment):
             if name in known:
                 yield f"{name} is ignored: Kubernetes has set it, for a service of that name"

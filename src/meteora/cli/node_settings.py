@@ -118,7 +118,7 @@ def _with_urls(config: NodeConfig) -> NodeConfig:
         raise ConfigurationError("port 0 can't be advertised: give --advertise-client-urls, or --advertise-peer-url")
     addresses = [url.address for url in (*clients, *http, *metrics, *peers) if url.address.port]
     if twice := [address for address in addresses if addresses.count(address) > 1]:
-        raise ConfigurationError(f"two URLs to listen on have {twice[0]}: each needs an address of its own")
+        raise ConfigurationError(f"two listen URLs use {twice[0]}: each needs its own address")
     return config
 
 
@@ -136,7 +136,7 @@ def _check_schemes(urls: Sequence[Url], prefix: str, *, has_tls: bool, is_all: b
         raise ConfigurationError(f"{secure[0]} needs {prefix}cert-file and {prefix}key-file, or {prefix}auto-tls")
     if has_tls and is_all and not secure:
         raise ConfigurationError(
-            f"{urls[0]} would be plain text, despite {prefix}cert-file or {prefix}auto-tls: write https"
+            f"{urls[0]} would be plain text, despite {prefix}cert-file or {prefix}auto-tls: use https"
         )
 
 
@@ -175,7 +175,7 @@ def _with_origins(config: NodeConfig) -> NodeConfig:
     for origin in config.cors:
         if origin != "*" and not _ORIGIN.fullmatch(origin):
             raise ConfigurationError(
-                f"--cors {origin!r} is not an origin: write https://HOST or https://HOST:PORT, or *"
+                f"--cors {origin!r} is not an origin: expected https://HOST, https://HOST:PORT or *"
             )
     return config
 
@@ -241,7 +241,7 @@ def _with_tls(config: NodeConfig) -> NodeConfig:
         raise ConfigurationError("--client-allowed-names needs --trusted-ca-file: the CA of the clients' certificates")
     if config.trusted_ca_file is not None and config.cert_file is None and not config.auto_tls:
         raise ConfigurationError(
-            "--trusted-ca-file needs TLS on the KV port: give --cert-file and --key-file, or --auto-tls for a first try"
+            "--trusted-ca-file needs TLS on the KV port: set --cert-file and --key-file, or --auto-tls for testing"
         )
     return config
 
@@ -278,15 +278,15 @@ def _check_pair(prefix: str, cert: Path | None, key: Path | None, *, is_auto: bo
         raise ConfigurationError(f"{prefix}{given} is given without {prefix}{missing}: TLS needs both")
     if cert is not None and is_auto:
         raise ConfigurationError(
-            f"{prefix}auto-tls makes a certificate, and {prefix}cert-file has one: leave one of them out"
+            f"{prefix}auto-tls generates a certificate, but {prefix}cert-file supplies one: leave one of them out"
         )
 
 
 def _with_memory_for_requests(config: NodeConfig) -> NodeConfig:
     if config.max_buffered_bytes < 4 * config.max_request_bytes:
         raise ConfigurationError(
-            f"--max-buffered-bytes {config.max_buffered_bytes} is less than four requests of --max-request-bytes "
-            f"{config.max_request_bytes}: the node must serve a few clients at a time"
+            f"--max-buffered-bytes {config.max_buffered_bytes} is less than four times --max-request-bytes "
+            f"{config.max_request_bytes}: the node must be able to buffer several requests at once"
         )
     return config
 

@@ -35,7 +35,7 @@ with_output_format: Final = click.option(
     show_default=True,
     expose_value=False,
     callback=_note_format,
-    help="Text for people, or JSON for programs: one object a line.",
+    help="Output format. JSON is printed as one object per line.",
 )
 with_json_flag: Final = click.option(
     "--json", is_flag=True, expose_value=False, callback=_note_format, help="The same as -o json."

@@ -31,7 +31,7 @@ class _Text(click.types.StringParamType):
         try:
             text.encode()
         except UnicodeEncodeError:
-            self.fail(f"{os.fsencode(text)!r} is not UTF-8: see the locale of this terminal.", param, ctx)
+            self.fail(f"{os.fsencode(text)!r} is not UTF-8: check the terminal's locale.", param, ctx)
         return text
 
 
@@ -56,7 +56,7 @@ class Location(click.Path):
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         """Return the path; reject an empty one."""
         if value == "":
-            self.fail("a path is not empty.", param, ctx)
+            self.fail("the path must not be empty.", param, ctx)
         return super().convert(value, param, ctx)
 
 
@@ -78,7 +78,7 @@ def names(value: str | tuple[str, ...]) -> tuple[str, ...]:
     found = tuple(dict.fromkeys(text.strip() for text in texts if text.strip()))
     if value != () and not found:
         # A script's variable may be unset. An empty list would allow more than the user meant.
-        raise click.BadParameter(f"{value!r} has no names: leave the option out, or give names with commas between.")
+        raise click.BadParameter(f"{value!r} has no names: leave the option out, or specify a comma-separated list.")
     return found
 
 

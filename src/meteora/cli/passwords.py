@@ -44,7 +44,7 @@ def passwords_of(username: str, file: Path | None) -> Sequence[str]:
     if given := without_traces_of_files(variable):
         password = decoded(os.fsencode(given), VARIABLE)
         return [password] if given == variable else [password, variable]
-    return [asked_for(f"Password of {username}", "--password-file")]
+    return [asked_for(f"Password for {username}", "--password-file")]
 
 
 def new_password(name: str, file: Path | None) -> str:
@@ -52,9 +52,9 @@ def new_password(name: str, file: Path | None) -> str:
     if file is not None:
         password = read_password(file)
         if password != password.strip():
-            warn(f"the password in {file} begins or ends with a space, which is part of it")
+            warn(f"the password in {file} begins or ends with a space, which is treated as part of the password")
         return password
-    password = asked_for(f"New password of {name}", "--new-password-file")
+    password = asked_for(f"New password for {name}", "--new-password-file")
     if is_terminal() and password != asked_for("Again", "--new-password-file"):
         raise click.ClickException("the two passwords differ")
     return password
@@ -89,13 +89,13 @@ def asked_for(prompt: str, option: str) -> str:
     line = read_line(MAX_FILE_BYTES)
     if not line.strip(b"\r\n"):
         # An empty line comes from an unset variable of a script.
-        raise click.UsageError(f"there is no terminal to ask for the password, and stdin has none: give {option}")
+        raise click.UsageError(f"there is no terminal to ask for the password, and stdin has none: use {option}")
     return _password_in(line, NAME)
 
 
 def _password_in(line: bytes, name: str) -> str:
     if len(line) >= MAX_FILE_BYTES:
-        raise ConfigurationError(f"the first line of {name} is longer than any password")
+        raise ConfigurationError(f"the first line of {name} is too long for a password")
     password = re.split("[\r\n]", decoded(line, name), maxsplit=1)[0]
     if not password:
         raise ConfigurationError(f"the first line of {name} has no password")

@@ -25,7 +25,7 @@ with_archive = click.option(
     "archive",
     metavar="LOCATION",
     type=TEXT,
-    help="Read the past from the directory or URL of `meteora archive`.",
+    help="Read from a directory or URL written by `meteora archive`.",
 )
 
 
@@ -67,7 +67,7 @@ def target_of(revision: int | None, at: str | None) -> "Target":
     from meteora.client.core.moments import past_time  # noqa: PLC0415  likewise
 
     if revision is not None and at is not None:
-        raise click.UsageError("--revision and --at exclude each other")
+        raise click.UsageError("--revision and --at are mutually exclusive")
     return Target(
         inf if revision is None else revision,
         inf if at is None else past_time(at, datetime.now(UTC)).timestamp() * 1000,

@@ -58,7 +58,7 @@ def whole_number(kind: WholeNumber) -> Callable[[str | int], int]:
             number = kind.minimum - 1
         if not kind.minimum <= number <= kind.maximum:
             expected = f"a number from {kind.minimum} to {kind.maximum}{kind.reason and f' ({kind.reason})'}"
-            units = "; it may have a unit, as in 64MiB or 2GB" if isinstance(kind, Size) else ""
+            units = "; a unit is allowed, as in 64MiB or 2GB" if isinstance(kind, Size) else ""
             raise click.BadParameter(f"{value!r} is not a {kind.noun}: expected {expected}{units}.")
         return number
 

@@ -33,7 +33,9 @@ def read_bytes(max_bytes: int) -> bytes:
     except OSError as error:
         raise ConfigurationError(f"{NAME} can't be read: {error.strerror}") from error
     if len(data) > max_bytes:
-        raise ConfigurationError(f"{NAME} has more than {max_bytes} bytes, the longest value of any node")
+        raise ConfigurationError(
+            f"{NAME} has more than {max_bytes} bytes, the largest value size that a node can accept"
+        )
     return data
 
 

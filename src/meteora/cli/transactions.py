@@ -25,7 +25,7 @@ _Pairs = Sequence[tuple[str, str]]
     )
 )
 @click.option("--put", "puts", metavar="KEY VALUE", nargs=2, multiple=True, help="Set KEY to VALUE.")
-@click.option("--delete", "deletes", metavar="KEY", multiple=True, help="Remove KEY.")
+@click.option("--delete", "deletes", metavar="KEY", multiple=True, help="Delete KEY.")
 @click.option(
     "--if-revision",
     "revisions",
@@ -35,7 +35,7 @@ _Pairs = Sequence[tuple[str, str]]
     multiple=True,
     help="Only if KEY is at REVISION, which `meteora get --prefix` shows.",
 )
-@click.option("--if-absent", "absents", metavar="KEY", multiple=True, help="Only if there is no KEY.")
+@click.option("--if-absent", "absents", metavar="KEY", multiple=True, help="Only if KEY does not exist.")
 @with_client
 def txn(
     client: "Client",

@@ -22,10 +22,10 @@ _NEW_PASSWORD = click.option(
     "--new-password-file",
     metavar="FILE",
     type=Location(path_type=Path, dir_okay=False, allow_dash=True),
-    help="File whose first line is the new password; - is stdin. Without it, the command asks.",
+    help="Read the new password from the first line of FILE instead of prompting; - is stdin.",
 )
-_PREFIX = click.option("--prefix", is_flag=True, help="For all keys that begin with KEY.")
-_FROM_KEY = click.option("--from-key", is_flag=True, help="For all keys from KEY on.")
+_PREFIX = click.option("--prefix", is_flag=True, help="Apply to all keys that begin with KEY.")
+_FROM_KEY = click.option("--from-key", is_flag=True, help="Apply to all keys greater than or equal to KEY.")
 
 
 @click.group()
@@ -41,7 +41,7 @@ def enable(client: "Client") -> int:
     The user root must have the role root, and a password unless the nodes use --cert-users.
     """
     client.enable_users()
-    write_line("Auth is enabled. Every request needs a user, as in: meteora user list --user root")
+    write_line("Auth is enabled. Clients must now log in, for example: meteora user list --user root")
     return SUCCESS
 
 
@@ -73,7 +73,7 @@ def user() -> None:
 @user.command("add", epilog=examples("meteora user add alice", "meteora user add alice --new-password-file FILE"))
 @click.argument("name", type=TEXT)
 @_NEW_PASSWORD
-@click.option("--no-password", is_flag=True, help="The user can't log in until it gets a password.")
+@click.option("--no-password", is_flag=True, help="Create the user without a password, which disables password login.")
 @with_client
 def user_add(client: "Client", name: str, new_password_file: Path | None, no_password: bool) -> int:
     """Add user NAME."""
@@ -246,7 +246,7 @@ def _range(key: str, range_end: str, *, prefix: bool, from_key: bool) -> tuple[b
     from meteora.client import end_of_prefix  # noqa: PLC0415  as in `with_client`
 
     if prefix + from_key + bool(range_end) > 1:
-        raise click.UsageError("RANGE_END, --prefix and --from-key exclude one another.")
+        raise click.UsageError("RANGE_END, --prefix and --from-key are mutually exclusive.")
     start = os.fsencode(key)
     if prefix:
         return start or b"\x00", end_of_prefix(start)
@@ -264,7 +264,7 @@ def _words_of(permission: "Permission") -> str:
     elif end == end_of_prefix(key):
         keys = f"prefix {_text(key)}"
     else:
-        keys = f"from {_text(key)} up to and without {_text(end)}"
+        keys = f"from {_text(key)} up to but excluding {_text(end)}"
     return f"{permission.access} {keys}"
 
 

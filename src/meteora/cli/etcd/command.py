@@ -117,7 +117,8 @@ def _ensure_no_discovery(flags: Mapping[str, str], config: NodeConfig) -> None:
     for flag in DISCOVERY:
         if flag in flags and not has_data:
             raise ConfigurationError(
-                f"--{flag} can't start a new member: there is no discovery, so list the members in --initial-cluster"
+                f"--{flag} can't start a new member: discovery is not supported, so list the members in "
+                "--initial-cluster"
             )
 
 

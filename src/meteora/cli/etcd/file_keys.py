@@ -81,7 +81,7 @@ def entries(document: object) -> Iterator[Entry]:
         elif key not in _GO_FIELDS:
             yield _at_top(name, value)
         elif _is_set(value):
-            raise ConfigurationError(f"{name} is not supported: use the keys of etcd's manual, here {_GO_FIELDS[key]}")
+            raise ConfigurationError(f"{name} is not supported: use etcd's documented key {_GO_FIELDS[key]}")
 
 
 def _at_top(name: str, value: object) -> Entry:
@@ -121,5 +121,5 @@ def _is_set(value: object) -> bool:
 
 def _mapping(value: object, name: str) -> dict[str, object]:
     if value is not None and not isinstance(value, dict):
-        raise ConfigurationError(f"{name} has no settings: expected lines such as `name: value`")
+        raise ConfigurationError(f"{name} is not a mapping: expected lines such as `name: value`")
     return {str(key): each for key, each in (value or {}).items()}

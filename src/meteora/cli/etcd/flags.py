@@ -90,8 +90,12 @@ class Refusal(NamedTuple):
 DISCOVERY: Final = ("discovery", "discovery-srv", "discovery-endpoints")
 """Flags that etcd reads only at a member's first start. A node ignores them if it has data, and else refuses them."""
 
-_NO_REVOCATION: Final = Refusal("a node checks no revocation lists: name the allowed certificates, or replace the CA")
-_ONE_CERTIFICATE: Final = Refusal("a node shows its peers one certificate: give --peer-cert-file one for both uses")
+_NO_REVOCATION: Final = Refusal(
+    "revocation lists are not checked: restrict the allowed certificate names, or replace the CA"
+)
+_ONE_CERTIFICATE: Final = Refusal(
+    "a node has one peer certificate: use a --peer-cert-file that is valid for both server and client authentication"
+)
 
 REFUSED: Final = {
     "client-crl-file": _NO_REVOCATION,
@@ -99,7 +103,9 @@ REFUSED: Final = {
     "peer-client-cert-file": _ONE_CERTIFICATE,
     "peer-client-key-file": _ONE_CERTIFICATE,
     "force-new-cluster": Refusal("run `meteora recover --force-new-cluster -d DIRECTORY` once instead", "false"),
-    "host-whitelist": Refusal("a node checks no Host header; it refuses all web pages but those of --cors", r"\*"),
+    "host-whitelist": Refusal(
+        "the Host header is not checked; cross-origin requests are rejected unless --cors allows them", r"\*"
+    ),
     "proxy": Refusal("there is no proxy mode: give clients the addresses of the members", "off|false"),
 }
 

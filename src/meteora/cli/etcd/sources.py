@@ -36,7 +36,8 @@ def parse_arguments(arguments: Sequence[str]) -> dict[str, str]:
     for word in words:
         if not word.startswith("-"):
             raise ConfigurationError(
-                f"{word!r} is not a flag: a switch takes its value after =, and there is no gateway or grpc-proxy"
+                f"{word!r} is not a flag: write booleans as --flag=value; the gateway and grpc-proxy subcommands are "
+                "not supported"
             )
         name, has_value, value = word.removeprefix("-").removeprefix("-").partition("=")
         if name in {"h", HELP, VERSION}:
@@ -67,7 +68,7 @@ def gather(arguments: Mapping[str, str], environment: Mapping[str, str]) -> Give
     values = _set(arguments)
     for name, flag in flags.items():
         if flag in arguments:
-            raise ConfigurationError(f"{name} and --{flag} are both set: etcd takes only one of them")
+            raise ConfigurationError(f"{name} and --{flag} are both set: etcd allows only one of them")
         values[flag] = _checked(flag, variables[name], name)
     return Given(values, unknown)
 
@@ -103,7 +104,7 @@ def _read_file(path: Path) -> Given:
     unknown = [entry.name for entry in found if entry.flag is None and not entry.place]
     warnings = _listed(f"{path} has keys that etcd does not know", unknown)
     if any(others):
-        warnings.append(f"{path} has several documents: as in etcd, only the first one counts")
+        warnings.append(f"{path} has several documents: as in etcd, only the first one is used")
     return Given(values, warnings, path)
 
 
@@ -116,7 +117,7 @@ def _values(found: Sequence[Entry]) -> dict[str, str]:
         text = f"{value:.0f}ns" if is_duration else _text(value, name, is_exact="-allowed-" in flag)
         text = text and _checked(flag, text, name)
         if values.setdefault(flag, text) != text:
-            raise ConfigurationError(f"{name} is there twice, in different spellings: keep one")
+            raise ConfigurationError(f"{name} is set twice, in different spellings: remove one")
     for name, value, flag, place in found:
         # etcd ignores such a key without a word, and the node would be less secure than its file says.
         if place and value and values.get(flag or "", "") in {"", "false"}:
@@ -139,7 +140,7 @@ def _text(value: object, place: str, *, is_exact: bool = False) -> str:
                 raise ConfigurationError(f"{place} has an empty name, or one with a comma, which a node can't match")
             return ",".join(items)
         case list() | dict():
-            raise ConfigurationError(f"{place} has settings of its own: expected a value, or a list of values")
+            raise ConfigurationError(f"{place} has nested settings: expected a value, or a list of values")
     if "\0" in str(value):
-        raise ConfigurationError(f"{place} contains a NUL, which no name, address or path may")
+        raise ConfigurationError(f"{place} contains a NUL character, which is not allowed")
     return str(value) if is_exact else str(value).strip()

@@ -60,7 +60,7 @@ def translate(flags: Flags) -> Translation:
     """Return the settings for etcd's flags. Raise `ConfigurationError` for a wrong flag, or one that is refused."""
     _ensure_none_refused(flags)
     ignored = ", ".join(f"--{flag}" for flag in flags if flag in {*IGNORED, *REFUSED})
-    warnings = [f"these flags of etcd have no effect in Meteora: {ignored}"] if ignored else []
+    warnings = [f"these etcd flags have no effect in Meteora: {ignored}"] if ignored else []
     warnings += _differences(flags)
     peer_urls = _own_peer_urls(flags)
     if len(peer_urls) > 1:
@@ -93,8 +93,8 @@ def migration_blockers(flags: Flags, environment: Mapping[str, str]) -> Iterator
         )
     if environment.get("ETCD_DISASTER_RECOVERY", "").lower() in {"yes", "true", "1"}:
         yield (
-            "ETCD_DISASTER_RECOVERY is on, so Bitnami's scripts replace the data with the last snapshot when no "
-            "majority answers, as during a migration: turn it off on all members first"
+            "ETCD_DISASTER_RECOVERY is on, so Bitnami's scripts replace the data with the last snapshot when there "
+            "is no quorum, as during a migration: turn it off on all members first"
         )
 
 
@@ -131,7 +131,7 @@ def _ensure_none_refused(flags: Flags) -> None:
 def _differences(flags: Flags) -> Iterator[str]:
     """Yield a warning for each flag that gets something else than it asks for."""
     if _jwt_options(flags):
-        yield "--auth-token asks for JWTs: this node issues its own tokens, valid for the ttl after their last use"
+        yield "--auth-token selects JWTs, but this node issues its own tokens, valid for the ttl after their last use"
     if WAL_DIRECTORY in flags:
         yield "this node keeps its log in --data-dir, not in --wal-dir: that disk needs a fast fsync"
     if gates := [name for name in _gates(flags) if name != _SOURCE_GATE]:
@@ -140,7 +140,7 @@ def _differences(flags: Flags) -> Iterator[str]:
         yield f"this node logs to standard error in place of {', '.join(streams)}"
     for flag, highest in _HIGHEST.items():
         if _number(flags, flag) > highest:
-            yield f"--{flag} counts as {highest}, the most that a node takes"
+            yield f"--{flag} is capped at {highest}, the supported maximum"
 
 
 def _defaults(flags: Flags) -> dict[str, str]:
@@ -227,7 +227,9 @@ def _access(flags: Flags) -> _Settings:
         names = [f"CN={name}" for name in _names(flags, f"{side}-cert-allowed-cn")]
         hosts = [f"HOST={name}" for name in _names(flags, f"{side}-cert-allowed-hostname")]
         if names and hosts:
-            raise ConfigurationError(f"--{side}-cert-allowed-cn and --{side}-cert-allowed-hostname exclude each other")
+            raise ConfigurationError(
+                f"--{side}-cert-allowed-cn and --{side}-cert-allowed-hostname are mutually exclusive"
+            )
         if names or hosts:
             yield f"{side}-allowed-names", ",".join(names or hosts)
 

@@ -52,4 +52,4 @@ def _ensure_shallow(text: str) -> None:
     for event in yaml.parse(text, _Loader):
         depth += isinstance(event, yaml.CollectionStartEvent) - isinstance(event, yaml.CollectionEndEvent)
         if depth > MAX_DEPTH:
-            raise ValueError(f"it has more than {MAX_DEPTH} levels")
+            raise ValueError(f"it is nested more than {MAX_DEPTH} levels deep")
