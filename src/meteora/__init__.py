@@ -1,9 +1,9 @@
-"""Meteora: a distributed key-value store. Raft for agreement, RocksDB on disk, gRPC on the wire.
+"""Meteora: a distributed key-value store built on Raft, RocksDB and gRPC.
 
-Programs use it by `Client`, or by `AsyncClient` on asyncio. More of the client's names are in `meteora.client`.
-`Node` starts a node as a child process.
+Connect with `Client`, or with `AsyncClient` under asyncio. The rest of the client API is in `meteora.client`. `Node`
+starts a node as a child process.
 
-PYTEST_DONT_REWRITE: without this word, pytest warns if a program has imported the package of a plugin before it.
+PYTEST_DONT_REWRITE: without this marker, pytest warns if a plugin's package was imported before pytest started.
 """
 
 from typing import TYPE_CHECKING
@@ -24,7 +24,7 @@ if not TYPE_CHECKING:
         __all__.remove("Node")
 
     def __getattr__(name: str) -> type:
-        """Load the classes when they are first asked for: nodes have no need of them."""
+        """Import the classes on first access, because server processes do not need them."""
         if name == "Node" and name not in __all__:
             raise ImportError(_installation.LACKS_SERVER)
         if name not in __all__:

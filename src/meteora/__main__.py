@@ -1,6 +1,6 @@
-"""The command `meteora`, and `python -m meteora`.
+"""Entry point for `meteora` and `python -m meteora`.
 
-Loading the commands takes a while, and an interruption in that time ends them as it does later: without a traceback.
+Importing the CLI takes a moment. Ctrl-C during the import exits without a traceback, as it does later.
 """
 
 import sys

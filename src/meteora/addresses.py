@@ -1,6 +1,6 @@
-"""The text of addresses: host:port, with an IPv6 host in brackets, and URLs, which have a scheme before that.
+"""Parsing and formatting of addresses (host:port, with IPv6 hosts in brackets) and URLs.
 
-This module checks addresses from people and other nodes once. All other code has strings that were parsed.
+Addresses from users and other nodes are validated here once. Other code handles only validated strings.
 """
 
 import ipaddress
@@ -16,22 +16,21 @@ _HOST_AND_PORT: Final = re.compile(r"(?:\[(?P<ipv6>[^\[\]]+)\]|(?P<name>[^\s\[\]
 MAX_PORT: Final = 65_535
 
 UNIX_PORT: Final = -1
-"""The port in the address of a Unix socket, whose host is its path."""
+"""Sentinel port that marks a Unix socket address. The host field holds the path."""
 
 _UNIX_URL: Final = re.compile(r"unix(?P<tls>s?):(?://)?(?P<path>[^\s,?#]{1,107})")
-"""Linux allows 107 bytes in the path of a socket."""
+"""A Unix socket URL. Linux limits socket paths to 107 bytes."""
 
 MAX_HOST_CHARACTERS: Final = 253
-"""Characters of the longest name in DNS. Addresses are in the records of members and in every reply, so their length
-must have a limit."""
+"""Maximum length of a DNS name. A limit is needed because addresses appear in member records and responses."""
 
 
 MAX_CLIENT_URLS: Final = 16
-"""URLs that a member advertises to clients. They are in its record, as its name is."""
+"""Maximum number of client URLs that a member advertises. They are stored in its member record."""
 
 
 def ensure_member_name(name: str) -> None:
-    """Raise `ConfigurationError` unless a member can have this name."""
+    """Raise `ConfigurationError` unless `name` is a valid member name."""
     if len(name) > MAX_HOST_CHARACTERS or not name.isprintable():
         raise ConfigurationError(
             f"{name[:40]!r} is not a name: expected up to {MAX_HOST_CHARACTERS} printable characters"
@@ -39,14 +38,14 @@ def ensure_member_name(name: str) -> None:
 
 
 class Address(NamedTuple):
-    """The address of a listener. The host is without brackets; the text has them where they are necessary."""
+    """A listener's address. `host` has no brackets; `str()` adds them for IPv6."""
 
     host: str
     port: int
 
     @property
     def is_unix(self) -> bool:
-        """Return whether this is a Unix socket."""
+        """Whether this is a Unix socket."""
         return self.port == UNIX_PORT
 
     def __str__(self) -> str:
@@ -66,7 +65,7 @@ class Url(NamedTuple):
 
 
 def parse_url(text: str, *, min_port: int = 1) -> Url:
-    """Return the URL in `text`. Raise `ConfigurationError` unless it is http:// or https:// and an address."""
+    """Parse a URL. Raise `ConfigurationError` unless it is http:// or https:// followed by an address."""
     scheme, _, address = text.strip().partition("://")
     if scheme.lower() in {"http", "https"}:
         with suppress(ConfigurationError):
@@ -75,7 +74,7 @@ def parse_url(text: str, *, min_port: int = 1) -> Url:
 
 
 def parse_client_url(text: str, *, min_port: int = 0) -> Url:
-    """Return a URL for clients, which may also be unix://PATH, or unixs://PATH with TLS. Raise as `parse_url`."""
+    """Parse a client URL like `parse_url`, but also accept unix://PATH and, for TLS, unixs://PATH."""
     if (match := _UNIX_URL.fullmatch(text.strip())) and text.strip().isprintable():
         return Url(Address(match["path"], UNIX_PORT), bool(match["tls"]))
     return parse_url(text, min_port=min_port)
@@ -97,9 +96,9 @@ def parse_address(text: str, *, min_port: int = 1) -> Address:
 
 
 def parse_endpoints(endpoints: str | Sequence[str]) -> tuple[str, ...]:
-    """Return the endpoints in one string with commas, or in several strings: each once, in order.
+    """Parse a comma-separated string or a sequence of endpoints, preserving order and dropping duplicates.
 
-    Raise `ConfigurationError` if there is none, or if one does not parse.
+    Raise `ConfigurationError` if there are no endpoints or one is invalid.
     """
     texts = endpoints.split(",") if isinstance(endpoints, str) else endpoints
     parsed = tuple(dict.fromkeys(str(parse_address(text)) for text in texts if text.strip()))
@@ -118,15 +117,15 @@ def is_ipv6(host: str) -> bool:
 
 
 def is_wildcard(host: str) -> bool:
-    """Return whether `host` stands for every interface of its machine, and so for no host on another machine."""
+    """Return whether `host` is a wildcard address, which means all interfaces and identifies no remote host."""
     return host in {"0.0.0.0", "::"}
 
 
 def reachable_endpoint(advertised: str, answered_by: str) -> str | None:
-    """Return the endpoint at which `advertised` can be reached from here; None if it is not an address.
+    """Return the endpoint to dial for `advertised`, or None if it is not a valid address.
 
-    A node that advertises 0.0.0.0 has not named its host. Its most likely host is the one that is known to run a node:
-    the sender of the reply.
+    A wildcard such as 0.0.0.0 does not identify a host. The best guess is then the host of `answered_by`, the node that
+    sent the response.
     """
     try:
         address = parse_address(advertised)

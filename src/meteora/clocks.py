@@ -1,6 +1,6 @@
-"""Clocks that nodes and clients read.
+"""Clocks for nodes and clients.
 
-They bypass `time.monotonic` where the system allows it, because freezegun and its like stop that in a program's tests.
+They bypass `time.monotonic` where possible, because tools such as freezegun freeze it in application tests.
 """
 
 import sys
@@ -11,19 +11,20 @@ from typing import Final
 
 
 def _clock(name: str, otherwise: Callable[[], float]) -> Callable[[], float]:
-    """Return the function that reads a clock, if the system has it."""
+    """Return a function that reads the named system clock, or `otherwise` if that clock is unavailable."""
     if sys.platform != "win32" and hasattr(time, name):
         return partial(time.clock_gettime, getattr(time, name))
     return otherwise
 
 
 monotonic: Final = _clock("CLOCK_MONOTONIC", time.monotonic)
-"""Return seconds of a clock that only goes ahead."""
+"""Return the monotonic time in seconds."""
 
-# On systems without CLOCK_BOOTTIME, CLOCK_MONOTONIC goes on. So does the monotonic clock of Windows, which has neither.
+# On systems without CLOCK_BOOTTIME, CLOCK_MONOTONIC keeps running during suspend. So does `time.monotonic` on Windows,
+# which has neither clock.
 _since_boot: Final = _clock("CLOCK_BOOTTIME", monotonic)
 
 
 def seconds_awake_or_not() -> float:
-    """Return seconds of a clock that goes on even while the machine is suspended. Its zero has no meaning."""
+    """Return the time in seconds on a clock that keeps running during suspend. Its epoch is arbitrary."""
     return _since_boot()

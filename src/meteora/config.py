@@ -1,4 +1,4 @@
-"""Everything that can be set about a node, in one frozen object; units are in the names."""
+"""All node settings, in one frozen object. Field names include their units."""
 
 import math
 from dataclasses import dataclass
@@ -28,19 +28,21 @@ DEFAULT_MAX_REQUEST_BYTES = 1_572_864
 """1.5 MiB, as in etcd: a huge value must not delay heartbeats behind it on the same stream."""
 
 DEFAULT_MAX_TXN_OPS: Final = 128
-"""As in etcd. It is also the lowest value: shared state of the client needs that many."""
+"""etcd's default. It is also the minimum, because the client's shared state needs this many operations."""
 
 HIGHEST_MAX_TXN_OPS: Final = 20_000
-"""Highest value of `--max-txn-ops`: as many keys as an undo changes. The event loop reads and checks a transaction."""
+"""Maximum for `--max-txn-ops`, equal to the key limit of an undo. A cap is needed because transactions are parsed and
+validated on the event loop.
+"""
 
 DEFAULT_KV_PORT = 5000
 DEFAULT_RAFT_PORT = 7000
 
 MAX_NODE_ID: Final = (1 << 64) - 1
-"""Ids are uint64 in messages; 0 is no node."""
+"""Largest node id. Ids are uint64 on the wire, and 0 means no node."""
 
 ANY_NODE_ID: Final = 0
-"""As `NodeConfig.node_id`: the node keeps the id of its data directory, or gets one from its cluster."""
+"""Value of `NodeConfig.node_id` that makes the node use the id in its data directory, or get one from the cluster."""
 
 ClusterState = Literal["new", "existing"]
 PeerHostCheck = Literal["outgoing", "both"]
@@ -68,7 +70,7 @@ _URLS = Names("URL[,...]")
 
 
 class Timing(NamedTuple):
-    """The timers of Raft, in ticks."""
+    """The tick interval, and the Raft timers in ticks."""
 
     tick_seconds: float
     heartbeat_ticks: int
@@ -79,7 +81,7 @@ class Timing(NamedTuple):
 class NodeConfig:
     """The settings of one node.
 
-    Users can set the fields that `setting` declares. `meteora.server` passes the values to the parts.
+    Fields declared with `setting` are user-configurable. `meteora.server` passes the values to the components.
     """
 
     node_id: int = setting(1, "-i", "--id", kind=NODE_ID, meaning="Node id, unique within the cluster.")
@@ -229,8 +231,9 @@ class NodeConfig:
         meaning="Let the leader serve reads locally for half a second after a quorum has confirmed it. Set this "
         "on all members or none, and only if clock drift is bounded.",
     )
-    """While a leader's lease lasts (`election_ticks // 2` of its ticks), no member's clock may run nearly twice as
-    fast."""
+    """Lease reads assume that during a lease (`election_ticks // 2` leader ticks), no member's clock runs nearly twice
+    as fast as the leader's.
+    """
     snapshot_catchup_entries: int = setting(
         5_000,
         "--snapshot-catchup-entries",
@@ -334,24 +337,27 @@ class NodeConfig:
         "value. Default: ten heartbeats.",
     )
     tick_seconds: float = 0.1
-    """The longest tick. Leases and deadlines are checked at each tick, so a longer heartbeat takes several."""
+    """Maximum tick interval. Leases and deadlines are checked on each tick, so a longer heartbeat interval spans
+    several ticks.
+    """
     peer_routes: tuple[tuple[str, str], ...] = ()
-    """Raft addresses of peers, each with the address that this node dials instead: a test's proxy."""
+    """Pairs of a peer's Raft address and the address to dial instead. Tests use them to insert proxies."""
     peer_source_host: str | None = None
     """Source IP address of connections to peers, from etcd's feature gate SetMemberLocalAddr."""
     log_files: tuple[Path, ...] = ()
-    """Files of etcd's --log-outputs. Each gets a copy of standard error."""
+    """Files listed in etcd's --log-outputs. Each gets a copy of stderr."""
     etcd_default_directories: tuple[Path, ...] = ()
-    """Possible locations of etcd's default data directory, if a setting of Meteora overrides that default."""
+    """Possible locations of etcd's default data directory, if a Meteora setting overrides that default."""
     has_etcd_flags: bool = False
-    """Whether `meteora etcd` runs the node. Then it is ready only once it has a leader, and its Raft address comes from
-    its record after the first start."""
+    """Whether the node runs under `meteora etcd`. If so, it is ready only once it has a leader, and after the first
+    start its Raft address comes from its member record.
+    """
     cluster_token: str = "etcd-cluster"
-    """etcd's --initial-cluster-token. It counts only with `has_etcd_flags`."""
+    """etcd's --initial-cluster-token. Used only with `has_etcd_flags`."""
     bound_client_port: int = 0
     """The port that replaces 0 in the advertised URLs, once the system has chosen it."""
     etcd_log_directory: Path | None = None
-    """etcd's --wal-dir. A swap reads etcd's log there."""
+    """etcd's --wal-dir, from which an in-place migration reads etcd's WAL."""
     cert_file: Path | None = setting(
         None,
         "--cert-file",
@@ -459,51 +465,51 @@ class NodeConfig:
 
     @property
     def host(self) -> str:
-        """Return the host to listen on as the system expects it: an IPv6 address without brackets."""
+        """The host to bind to, without brackets around an IPv6 address."""
         return self.address.removeprefix("[").removesuffix("]")
 
     @property
     def has_client_tls(self) -> bool:
-        """Return whether this node has a certificate for clients."""
+        """Whether TLS is configured for client connections."""
         return self.cert_file is not None or self.auto_tls
 
     @property
     def has_peer_tls(self) -> bool:
-        """Return whether this node has a certificate for peers."""
+        """Whether TLS is configured for peer connections."""
         return self.peer_cert_file is not None or self.peer_auto_tls
 
     @property
     def client_listeners(self) -> tuple[Url, ...]:
-        """Return where this node listens for clients."""
+        """The URLs to listen on for clients."""
         ports = (self.kv_port,) if self.etcd_port is None else (self.kv_port, self.etcd_port)
         by_ports = tuple(Url(Address(self.host, port), self.has_client_tls) for port in ports)
         return _listeners(self.listen_client_urls) or by_ports
 
     @property
     def http_listeners(self) -> tuple[Url, ...]:
-        """Return where this node listens for clients without gRPC; nowhere if `client_listeners` serve those too."""
+        """The HTTP-only listen URLs. Empty if `client_listeners` also serve HTTP."""
         return _listeners(self.listen_client_http_urls)
 
     @property
     def peer_listeners(self) -> tuple[Url, ...]:
-        """Return where this node listens for other nodes."""
+        """The URLs to listen on for peers."""
         return _listeners(self.listen_peer_urls) or (Url(Address(self.host, self.raft_port), self.has_peer_tls),)
 
     @property
     def metrics_listeners(self) -> tuple[Url, ...]:
-        """Return where this node listens for scrapers and probes alone."""
+        """The listen URLs dedicated to metrics and probes."""
         plain = () if self.metrics_address is None else (f"http://{self.metrics_address}",)
         return _listeners((*self.listen_metrics_urls, *plain))
 
     @property
     def client_urls(self) -> tuple[Url, ...]:
-        """Return where clients reach this node."""
+        """The advertised client URLs."""
         given = tuple(map(parse_client_url, self.advertise_client_urls))
         return tuple(map(self._with_port, given)) or (self._advertised(self.client_listeners[0]),)
 
     @property
     def peer_url(self) -> Url:
-        """Return where other nodes reach this node. It connects to them by the same scheme."""
+        """The advertised peer URL. Outgoing peer connections use the same scheme."""
         given = self.advertise_peer_url
         return self._advertised(self.peer_listeners[0]) if given is None else parse_url(given)
 
@@ -518,7 +524,7 @@ class NodeConfig:
 
     @property
     def timing(self) -> Timing:
-        """Return the timers of Raft."""
+        """The Raft timers."""
         heartbeat_seconds = self.heartbeat_seconds or self.tick_seconds
         ticks = math.ceil(heartbeat_seconds / self.tick_seconds)
         heartbeats = (self.election_timeout_seconds or 10 * heartbeat_seconds) / heartbeat_seconds
@@ -526,21 +532,22 @@ class NodeConfig:
 
     @property
     def raft_address(self) -> str:
-        """Return host:port of this node's Raft service, for others."""
+        """The advertised host:port of this node's Raft service."""
         return str(self.peer_url.address)
 
     @property
     def peers_to_ask(self) -> tuple[str, ...]:
-        """Return host:port of the Raft services that may admit this node to a cluster; none if it founds one alone."""
+        """The Raft addresses to contact when joining. Empty if this node bootstraps a single-node cluster."""
         if self.peer_raft_address is not None:
             return (self.peer_raft_address,)
         return tuple(address for address in self.initial_cluster if address != self.raft_address)
 
     @property
     def kv_address(self) -> str:
-        """Return host:port of this node's KV service, for others.
+        """The advertised host:port of this node's KV service.
 
-        A member needs one, so a node with only Unix sockets names its Raft port: that leads to no other store.
+        Every member needs one. A node with only Unix sockets advertises its Raft address, so that clients can't reach
+        an unrelated store by mistake.
         """
         urls = (*self.client_urls, *map(self._advertised, self.client_listeners), self.peer_url)
         return str(next(url.address for url in urls if not url.address.is_unix))
@@ -551,4 +558,4 @@ def _listeners(urls: tuple[str, ...]) -> tuple[Url, ...]:
 
 
 SETTINGS: Final = declared(NodeConfig)
-"""The settings of a node that users can change."""
+"""The user-configurable node settings."""

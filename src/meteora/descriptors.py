@@ -1,10 +1,10 @@
-"""The descriptor pool of Meteora's protos, apart from the protos of the program around it.
+"""A private descriptor pool that isolates Meteora's protos from the application's.
 
-Protobuf has one default pool for a process, and a pool takes each file name and each symbol once. Many packages bring a
-`kv.proto` or a `common.proto`, so two of them can't share that pool. The modules in `meteora.pb` register their files
-here instead, and leave the default pool to the program.
+Protobuf has one default pool per process, and file names and symbols must be unique within a pool. Many packages ship a
+`kv.proto` or a `common.proto`, which would collide there. The modules in `meteora.pb` therefore register their files
+here instead.
 
-A lookup by name needs this pool, too. `kv_pb2.DESCRIPTOR.pool` is the same object:
+Lookups by name also need this pool. `kv_pb2.DESCRIPTOR.pool` is the same object:
 
     json_format.MessageToJson(any_that_packs_a_put, descriptor_pool=kv_pb2.DESCRIPTOR.pool)
 """
@@ -20,9 +20,9 @@ POOL: Final = DescriptorPool()
 
 
 def _load_builder() -> ModuleType:
-    """Return a second copy of the module by which protobuf builds message classes, with `POOL` for its symbols.
+    """Return a private copy of protobuf's builder module that registers symbols in `POOL`.
 
-    The first copy registers all classes in the default pool, if protobuf runs without its C extension.
+    Without the C extension, the original module registers all classes in the default pool.
     """
     spec = find_spec("google.protobuf.internal.builder")
     assert spec is not None
@@ -34,4 +34,4 @@ def _load_builder() -> ModuleType:
 
 
 builder: Final = _load_builder()
-"""Builds the classes of the modules in `meteora.pb`."""
+"""The message class builder for the modules in `meteora.pb`."""

@@ -1,6 +1,6 @@
-"""Files and directories that are still there after a power loss.
+"""File and directory operations that survive a power loss.
 
-A new name is durable only once the directory that holds it is fsynced, too.
+A new directory entry is durable only after its parent directory is fsynced.
 """
 
 import os
@@ -17,15 +17,15 @@ PRIVATE_FILE: Final = 0o600
 
 
 class SyncFailed(OSError):
-    """An fsync has failed. A later one may succeed without the lost changes, so the caller must not continue."""
+    """A failed fsync. A retry may succeed even though the changes were lost, so the caller must not continue."""
 
 
 def make_directory(path: Path, mode: int = 0o770) -> None:
-    """Make a directory, and those above it, durably. Raises `OSError`.
+    """Create a directory and its parents durably. Raises `OSError`.
 
-    Only a new directory gets `mode`, less the umask; those above it get the usual one.
+    `mode`, less the umask, applies only if the directory is new. Parents get the default mode.
 
-    The name of one that is there already is made durable, too: a start that was killed, or `mkdir`, has only made it.
+    An existing directory's entry is also synced, because `mkdir` or a killed process may have left it unsynced.
     """
     if path.is_dir():
         _sync_name(path)
@@ -37,7 +37,7 @@ def make_directory(path: Path, mode: int = 0o770) -> None:
 
 def _sync_name(directory: Path) -> None:
     above = directory / ".."
-    # The name of a mounted file system is not on a disk, and who may not read the directory above has not made this.
+    # Skip mount points, which need no sync. If the parent is unreadable, assume another user created the directory.
     with suppress(PermissionError):
         if above.stat().st_dev == directory.stat().st_dev:
             sync_directory(above)
@@ -80,7 +80,7 @@ def move(source: Path, target: Path) -> None:
 
 
 def sync_directory(path: Path) -> None:
-    """Make the names in a directory durable. Raises `OSError`."""
+    """Fsync a directory to make its entries durable. Raises `OSError`."""
     descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         _sync(descriptor)

@@ -1,4 +1,4 @@
-"""Time spans as people write them: `90s`, `1h30m`, `1.5h`. The form is Go's, with days and weeks."""
+"""Durations such as `90s`, `1h30m` and `1.5h`. The syntax is Go's, extended with days and weeks."""
 
 import math
 import re
@@ -21,7 +21,7 @@ _PART: Final = re.compile(rf"([0-9]+(?:\.[0-9]*)?|\.[0-9]+) ?({'|'.join(_UNIT_SE
 
 
 def parse_duration(text: str) -> float:
-    """Return the seconds of a time span. Only `0` needs no unit. Raise `ValueError`."""
+    """Parse a duration into seconds. A unit is required except for `0`. Raise `ValueError` if it is invalid."""
     if text.strip() == "0":
         return 0.0
     if re.fullmatch(f"(?:{_PART.pattern})+", text.strip()):
@@ -32,5 +32,5 @@ def parse_duration(text: str) -> float:
 
 
 def transfer_seconds(size_bytes: int) -> float:
-    """Return the time for this many bytes at 1 Mbit/s. Timeouts that can't see progress allow for such a link."""
+    """Return the transfer time at 1 Mbit/s, the link speed assumed by timeouts that can't observe progress."""
     return size_bytes * 8 / 1_000_000

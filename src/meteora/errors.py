@@ -1,68 +1,68 @@
-"""Every error that Meteora raises on purpose, in one tree.
+"""Meteora's exception hierarchy.
 
     MeteoraError
-    ├── ConfigurationError      an option is wrong; the message names it
+    ├── ConfigurationError      an option is invalid; the message names it
     ├── StartupError            the node can't start; no data was changed
-    │   ├── AddressInUse        another process listens there
-    │   ├── DataDirectoryError  not writable, in use, foreign, newer, or of a removed node
-    │   │   ├── DirectoryDamaged  incomplete, or older than what its member has acknowledged
-    │   │   └── DirectoryMoved    its path leads elsewhere now: the node stops
+    │   ├── AddressInUse        the listen address can't be bound
+    │   ├── DataDirectoryError  not writable, in use, foreign, too new, or from a removed node
+    │   │   ├── DirectoryDamaged  incomplete, or missing data that the member has acknowledged
+    │   │   └── DirectoryMoved    the path now points elsewhere: the node stops
     │   └── JoinRefused         the cluster rejects this node; the message says why
-    ├── InternalError           a bug: an invariant is broken; the node stops
-    ├── StorageError            the disk, or its data
-    │   ├── DiskFailure         an I/O error: the node stops, its data stays
-    │   ├── DiskFull            no space: likewise
-    │   └── Corruption          a checksum does not match, or data are malformed: likewise
-    ├── ReleaseTooOld           the cluster uses features of a later release: the node stops, its data stays
-    ├── StateDiverged           this node's state differs from the others' at the same index: the node stops
-    ├── ClaimedByOtherCluster   a member lost its data and founded a second cluster: the node stops, its data stays
-    ├── SnapshotDamaged         a received snapshot can't be used; nothing was changed, request another
-    ├── BackupDamaged           a backup file can't be used; nothing was restored
-    ├── ArchiveError            an archive can't be used; nothing was restored
-    │   ├── ArchiveUnavailable  its directory or bucket fails; it may work later
-    │   ├── ArchiveDamaged      a file or a revision is missing or damaged; the message names it
-    │   └── ArchiveRefused      it is another cluster's or a later release's, or lacks the moment
-    └── RequestError            one request failed; the message has its outcome
-        ├── InvalidRequest      a limit is exceeded: nothing was done
-        │   └── TooCostly       the request needs more work or memory than one request may take
-        ├── Overloaded          a bounded queue is full: nothing was done
-        ├── NoRoom              a member lacks disk space: nothing was done, free some
-        ├── NotApplied          no leader accepted it in time: certainly nothing was done
-        │   └── NotRead         this node's disk did not answer a read in time
-        ├── OutcomeUnknown      a forwarded write got no answer: it may or may not be applied
+    ├── InternalError           a bug violated an invariant: the node stops
+    ├── StorageError            a disk or data failure: the node stops and keeps its data
+    │   ├── DiskFailure         an I/O error
+    │   ├── DiskFull            no space left
+    │   └── Corruption          a checksum mismatch or malformed data
+    ├── ReleaseTooOld           the cluster uses features of a later release: the node stops and keeps its data
+    ├── StateDiverged           this node's state differs from its peers' at the same index: the node stops
+    ├── ClaimedByOtherCluster   a member lost its data and bootstrapped a second cluster: it stops and keeps its data
+    ├── SnapshotDamaged         a received snapshot is unusable; nothing was changed, request another
+    ├── BackupDamaged           a backup file is unusable; nothing was restored
+    ├── ArchiveError            an archive is unusable; nothing was restored
+    │   ├── ArchiveUnavailable  the directory or bucket is inaccessible; a retry may succeed
+    │   ├── ArchiveDamaged      a file or a revision is missing or corrupt; the message names it
+    │   └── ArchiveRefused      from another cluster or a later release, or the point in time is not covered
+    └── RequestError            a request failed; the message states the outcome
+        ├── InvalidRequest      the request is invalid or exceeds a limit: not applied
+        │   └── TooCostly       the request exceeds the per-request work or memory limit
+        ├── Overloaded          a bounded queue is full: not applied
+        ├── NoRoom              a member is low on disk space: not applied, free some space
+        ├── NotApplied          no leader accepted the request in time: definitely not applied
+        │   └── NotRead         a disk read on this node timed out
+        ├── OutcomeUnknown      a write got no response: it may or may not be applied
         │   └── NotReported     the write was applied, but its response exceeds a limit
-        ├── HistoryGone         the request needs a revision that was compacted: nothing was done
-        ├── Unauthenticated     no valid login: nothing was done, log in
-        ├── PermissionDenied    no role of the user permits it: nothing was done
-        ├── ChangeRefused       a change, such as of members or the leader, is impossible now, with the reason
+        ├── HistoryGone         the required revision was compacted: not applied
+        ├── Unauthenticated     no valid credentials: not applied, log in
+        ├── PermissionDenied    none of the user's roles permits the request: not applied
+        ├── ChangeRefused       a membership, leadership or similar change was rejected; the message says why
         └── ...                 errors that only clients raise, in `meteora.client.errors`
 
-The core has its own small tree in `meteora.raft.errors`, because it imports nothing. Messages are for users: the
-cause, then the remedy.
+The Raft core has its own hierarchy in `meteora.raft.errors`, because it does not depend on the rest of Meteora.
+Messages are written for users: first the cause, then the fix.
 """
 
 from meteora.directory_names import with_names
 
 
 def lacking_module(name: str | None) -> str:
-    """Return the message for a Python that can't run a node."""
+    """Return the error message for a missing module that nodes require."""
     needs = "Running a node or opening its data requires Linux and Python 3.11 to 3.14; the clients still work"
     return f"this Python lacks the module {name}. {needs}"
 
 
 def printable(text: str) -> str:
-    """Return the text with all unprintable characters escaped, among them line ends and terminal controls."""
+    """Escape all unprintable characters, including newlines and terminal control characters."""
     if text.isprintable():
         return text
     return "".join(each if each.isprintable() else each.encode("unicode_escape").decode() for each in text)
 
 
 class MeteoraError(Exception):
-    """Base of all errors of Meteora outside the core."""
+    """Base class of Meteora's errors outside the Raft core."""
 
 
 class _AboutFiles(MeteoraError):
-    """An error whose message names files, by the paths that the user knows."""
+    """An error whose message shows user-supplied paths instead of file descriptor paths."""
 
     def __init__(self, *arguments: object) -> None:
         super().__init__(*(with_names(each) if isinstance(each, str) else each for each in arguments))
@@ -85,15 +85,15 @@ class DataDirectoryError(StartupError, _AboutFiles):
 
 
 class DirectoryDamaged(DataDirectoryError):
-    """The data directory lacks a part of what its member has promised. A running node may find that out, too."""
+    """The data directory is missing data that the member has acknowledged. This can also be detected at runtime."""
 
 
 class DirectoryMoved(DataDirectoryError):
-    """The path of the data directory no longer leads to the directory that this process has locked."""
+    """The data directory's path no longer points to the directory that this process has locked."""
 
 
 class JoinRefused(StartupError):
-    """The cluster rejects this node for good: another attempt won't help."""
+    """The cluster has permanently rejected this node, so retrying won't help."""
 
 
 class StorageError(_AboutFiles):
@@ -101,7 +101,7 @@ class StorageError(_AboutFiles):
 
 
 class DiskFailure(StorageError):
-    """Reading, writing or syncing failed. A failed fsync is never repeated: the page cache may be wrong after it."""
+    """A read, write or fsync failed. A failed fsync is never retried, because the page cache may be invalid."""
 
 
 class DiskFull(StorageError):
@@ -116,22 +116,22 @@ MAJORITY_ADVICE = (
     "If a majority of the voters can't be restarted with their data, stop all members, compare their last log "
     "entries, and recover only the most up-to-date member: see `meteora recover --help`"
 )
-"""The way out where no leader can replace a member."""
+"""Advice for quorum loss, when there is no leader to replace a member."""
 
 SALVAGE_ADVICE = "If this is the last copy, `meteora etcd-snapshot --salvage` can extract the state if it is intact"
-"""The way out for a damaged log, an inconsistent copy, or a removed member."""
+"""Advice for a corrupt log, an inconsistent copy, or a removed member."""
 
 
 class ReleaseTooOld(_AboutFiles):
-    """Data on this disk, or in the cluster's log, are of a later release than this one. The process must stop."""
+    """Data on this disk or in the cluster's log requires a later release. The process must stop."""
 
 
 class StateDiverged(MeteoraError):
-    """The state of this node differs from the other members', after the same log. The process must stop."""
+    """This node's state differs from its peers' after applying the same log. The process must stop."""
 
 
 class ClaimedByOtherCluster(MeteoraError):
-    """This node has founded a cluster at the address of another cluster's member. The process must stop."""
+    """This node has bootstrapped a cluster at the address of another cluster's member. The process must stop."""
 
 
 class SnapshotDamaged(_AboutFiles):
@@ -139,7 +139,7 @@ class SnapshotDamaged(_AboutFiles):
 
 
 class BackupDamaged(_AboutFiles):
-    """A file is not a backup, or not a complete one. Nothing was restored."""
+    """A file is not a usable backup, for example because it is truncated. Nothing was restored."""
 
 
 class ArchiveError(_AboutFiles):
@@ -147,15 +147,15 @@ class ArchiveError(_AboutFiles):
 
 
 class ArchiveUnavailable(ArchiveError):
-    """The directory or the bucket of an archive fails. Another attempt may succeed."""
+    """The archive's directory or bucket is inaccessible. A retry may succeed."""
 
 
 class ArchiveDamaged(ArchiveError):
-    """A file of an archive is missing or damaged, or the archive has a gap."""
+    """An archive file is missing or corrupt, or the archive has a gap."""
 
 
 class ArchiveRefused(ArchiveError):
-    """An archive is of another cluster or a later release, or does not cover a moment."""
+    """The archive is from another cluster or a later release, or does not cover the requested point in time."""
 
 
 class InternalError(_AboutFiles):
@@ -163,44 +163,43 @@ class InternalError(_AboutFiles):
 
 
 class RequestError(MeteoraError):
-    """One request failed."""
+    """A request failed."""
 
     def __str__(self) -> str:
-        # Messages name keys, which any client may have written.
+        # Messages can contain keys, which are untrusted client input.
         return printable(super().__str__())
 
 
 class InvalidRequest(RequestError):
-    """The request exceeds a limit; the message names it."""
+    """The request is invalid or exceeds a limit; the message says why."""
 
 
 class TooCostly(InvalidRequest):
-    """The request needs more work or memory than one request may take; the message names the limit."""
+    """The request exceeds the per-request work or memory limit; the message names the limit."""
 
 
 class Overloaded(RequestError):
-    """A queue is full. Nothing was done; try again later."""
+    """A queue is full. The request had no effect; try again later."""
 
 
 NO_ROOM = "no room for more"
-"""Beginning of the message of `NoRoom`. Clients recognise the error by it, because other errors have the same status
-code."""
+"""Prefix of `NoRoom` messages. Clients match on it, because other errors have the same status code."""
 
 
 class NoRoom(RequestError):
-    """A member is at its quota, or its disk is nearly full: puts are rejected until there is space. Nothing is done."""
+    """A member is at its quota or low on disk space, so puts are rejected. The request had no effect."""
 
 
 class NotApplied(RequestError):
-    """No leader accepted the request within the deadline. Nothing was done; a retry is safe."""
+    """No leader accepted the request within the deadline. It had no effect, so a retry is safe."""
 
 
 class NotRead(NotApplied):
-    """The disk of this node did not answer a read within the deadline."""
+    """A disk read on this node did not complete within the deadline."""
 
 
 class OutcomeUnknown(RequestError):
-    """A write got no answer in time. It may have been applied, or may still be."""
+    """A write got no response in time. It may have been applied, or may still be."""
 
 
 class NotReported(OutcomeUnknown):
@@ -211,20 +210,20 @@ HISTORY_ADVICE = (
     "History is compacted by the nodes' --history setting, the quota, or a client's Compact call. `meteora export "
     "--from-backup` reads older keys from a backup, and --from-archive from an archive"
 )
-"""End of the message of `HistoryGone`."""
+"""Advice appended to `HistoryGone` messages."""
 
 
 class HistoryGone(RequestError):
-    """The changes since a revision were compacted, so some are lost. Read the keys again."""
+    """The requested revision has been compacted, so some changes are unavailable. Read the keys again."""
 
 
 class Unauthenticated(RequestError):
-    """The request has no valid login: none at all, a wrong name or password, or an expired token."""
+    """The request has no credentials, a wrong user name or password, or an expired token."""
 
 
 class PermissionDenied(RequestError):
-    """No role of the user permits the request; the message names the missing permission."""
+    """None of the user's roles permits the request; the message names the missing permission."""
 
 
 class ChangeRefused(RequestError):
-    """A change, such as of the members or the leader, is impossible now; the message says why."""
+    """A membership change, leadership transfer or similar change was rejected; the message says why."""

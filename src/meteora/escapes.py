@@ -1,24 +1,24 @@
-r"""Keys and values as text for people: one line, without controls, and different for different bytes.
+r"""Unambiguous single-line display of keys and values, with control characters escaped.
 
 | bytes | text |
 |---|---|
 | backslash, tab, line feed, carriage return | `\\`, `\t`, `\n`, `\r` |
-| another control of ASCII; a byte that is not UTF-8 | `\xNN` |
-| another unprintable character | `\uNNNN`, `\UNNNNNNNN` |
+| other ASCII control characters; invalid UTF-8 bytes | `\xNN` |
+| other unprintable characters | `\uNNNN`, `\UNNNNNNNN` |
 | a space in a key | `\x20` |
 
-Bash reads all of these back between `$'` and `'`.
+Bash decodes all of these escapes inside `$'...'`.
 """
 
 
 def readable(data: bytes | str) -> str:
-    """Return bytes as text. In a `str`, lone surrogates stand for bytes that are not UTF-8, as in the clients' keys."""
+    """Escape data for display. In a `str`, lone surrogates represent invalid UTF-8 bytes, as in client keys."""
     text = data if isinstance(data, str) else data.decode(errors="surrogateescape")
     return text.translate({ord(each): _escape(each) for each in set(text) if each == "\\" or not each.isprintable()})
 
 
 def readable_key(key: bytes | str) -> str:
-    """Return a key as one word, so that a line shows where it ends."""
+    """Escape a key for display, including its spaces, so that it forms a single word."""
     return readable(key).replace(" ", r"\x20")
 
 
@@ -26,5 +26,5 @@ def _escape(character: str) -> str:
     code = ord(character)
     if 0xDC80 <= code <= 0xDCFF:
         return rf"\x{code - 0xDC00:02x}"
-    # Python writes these as \xNN, which here is the single byte.
+    # Python escapes U+0080 to U+00FF as \xNN, but here that notation means a raw byte.
     return rf"\u{code:04x}" if 0x80 <= code <= 0xFF else character.encode("unicode_escape").decode()

@@ -1,6 +1,6 @@
-"""Fair shares of a node for its clients: the order in a queue, and the refusals at a limit.
+"""Fairness between a node's clients: fair queueing and admission control.
 
-A client is one connection. Both parts look at clients only once the node no longer keeps up with all of them.
+A client is one connection. Both mechanisms track individual clients only when the node is overloaded.
 """
 
 from bisect import bisect_right
@@ -14,31 +14,31 @@ Client: TypeAlias = Hashable
 """The host and port of a connection. None stands for the node itself."""
 
 RESERVE_SHARE: Final = 8
-"""An eighth more than a limit is there for the clients that hold little."""
+"""Divisor for the reserve: an extra eighth of each limit is available to clients with low usage."""
 
 _FIRST: Final = (0, 0)
-"""The place in a queue before all others."""
+"""The sort key that precedes all others in a queue."""
 
 
 def is_admitted(limit: int, total: int, held: int, reserve: int | None = None) -> bool:
-    """Return whether a request may bring the `total` of all clients that high, if its client has `held` before.
+    """Return whether to admit a request that raises overall usage to `total`, from a client already using `held`.
 
-    Beyond the limit, the client must leave as much of the reserve as it holds. So the client that holds the most is
-    refused first, and a few clients can't use up the reserve.
+    Above the limit, a client must leave at least as much of the reserve free as it already holds. The heaviest client
+    is therefore rejected first, and a few clients can't exhaust the reserve.
     """
     return total <= limit or total + held <= limit + (limit // RESERVE_SHARE if reserve is None else reserve)
 
 
 class Holdings:
-    """The amount that each client holds, for a limit that is rarely reached. It counts only beyond the limit."""
+    """Per-client usage of a limited resource. It is computed only when the limit is exceeded, which is rare."""
 
     def __init__(self, amounts: Callable[[], Iterable[tuple[Client, int]]]) -> None:
-        """`amounts` lists the client and the amount of each pending request."""
+        """Create a tracker. `amounts` returns the client and amount of each pending request."""
         self._amounts = amounts
         self._held: Counter[Client] = Counter()
 
     def admit(self, client: Client, amount: int, limit: int, total: int) -> bool:
-        """Return whether a request may bring the `total` beyond the limit, and count it if so."""
+        """Return whether to admit a request that raises `total` above the limit, and record it if so."""
         if not self._held:
             for each, held in self._amounts():
                 self._held[each] += held
@@ -48,28 +48,28 @@ class Holdings:
         return is_taken
 
     def forget(self) -> None:
-        """Count again at the next need. Call it at each tick: the count includes requests that have ended since."""
+        """Discard the cached counts. Call this on each tick, because completed requests are never subtracted."""
         self._held.clear()
 
 
 class FairQueue(Generic[T]):
-    """A queue that serves all clients at the same rate, and the items of each client in their order.
+    """A queue that serves all clients at the same rate and preserves each client's order.
 
-    Items keep the order of their arrival until some are left over. From then until the queue is empty, an item's place
-    is the cost of its client's earlier items (start-time fair queueing). So a newcomer waits for at most one item of
-    each other client, however many wait.
+    The queue is FIFO until a backlog forms. From then until it is empty, items are ordered by the cumulative cost of
+    their client's earlier items (start-time fair queueing). A new client therefore waits for at most one item from each
+    other client, regardless of the backlog.
     """
 
     def __init__(self, claim_of: Callable[[T], tuple[Client, int]]) -> None:
-        """`claim_of` returns the client of an item, and its cost, which is above 0."""
+        """Create an empty queue. `claim_of` returns an item's client and its cost, which must be positive."""
         self.count = 0
         self._claim_of = claim_of
         self._arrived: list[T] = []
         self._line: list[T] = []
         self._places: list[tuple[int, int]] = []
-        """The start and the cost of each item in the line; empty if the line has the order of arrival."""
+        """The virtual start time and cost of each item in `_line`. Empty in FIFO mode."""
         self._now = 0
-        """The start of a newcomer: no item that was served had a later one."""
+        """The current virtual time, at which a new client starts. No served item had a later start time."""
         self._next_starts: dict[Client, int] = {}
 
     def items(self) -> list[T]:
@@ -87,19 +87,19 @@ class FairQueue(Generic[T]):
         self.count += len(items)
 
     def add_first(self, items: list[T]) -> None:
-        """Queue items before all others."""
+        """Insert items at the front of the queue."""
         self.arrange()
         self.count += len(items)
         self._line[:0] = items
         self._places[:0] = [_FIRST] * len(items)
 
     def pin_first(self) -> None:
-        """Let no item overtake the first of those that `remove_first` has left over."""
+        """Pin the first item remaining after `remove_first`, so that new arrivals can't overtake it."""
         self._now = max(self._now, self._places[0][0])
         self._places[0] = _FIRST
 
     def in_order(self) -> list[T]:
-        """Return all items, the next one first. Until `remove_first`, call only `add`, and don't change the list."""
+        """Return all items in service order. Until `remove_first`, call only `add`, and don't modify the list."""
         if self._line:
             self.arrange()
         else:
@@ -107,7 +107,7 @@ class FairQueue(Generic[T]):
         return self._line
 
     def remove_first(self, count: int) -> None:
-        """Remove the first items of `in_order`: they were served."""
+        """Remove the first `count` items returned by `in_order`, after they have been served."""
         del self._line[:count]
         self.count -= count
         if self._places:
@@ -124,11 +124,11 @@ class FairQueue(Generic[T]):
             waiting = {self._claim_of(item)[0] for item in self._line}
             gone = self._next_starts
             self._next_starts = {client: gone.pop(client, 0) for client in waiting}
-            # A forgotten client comes back as a newcomer, and must gain nothing by that.
+            # An evicted client returns as a new client. Advance the virtual time so that it gains no advantage.
             self._now = max([self._now, *gone.values()])
 
     def arrange(self) -> None:
-        """Give the items that have arrived their fair places."""
+        """Insert newly arrived items in fair order."""
         placed: list[tuple[tuple[int, int], T]] = []
         for item in self._arrived:
             client, cost = self._claim_of(item)
@@ -136,7 +136,7 @@ class FairQueue(Generic[T]):
             self._next_starts[client] = start + cost
             placed.append(((start, cost), item))
         self._arrived.clear()
-        # In this order, most items go to the end of the line.
+        # Sort first, so that most insertions are at the end of the list.
         placed.sort(key=lambda pair: pair[0])
         for place, item in placed:
             position = bisect_right(self._places, place)
@@ -144,7 +144,7 @@ class FairQueue(Generic[T]):
             self._line.insert(position, item)
 
     def keep(self, is_kept: Callable[[T], bool]) -> None:
-        """Remove all other items."""
+        """Remove the items for which `is_kept` is false."""
         kept = [position for position, item in enumerate(self._line) if is_kept(item)]
         self._line = [self._line[position] for position in kept]
         self._places = [self._places[position] for position in kept]

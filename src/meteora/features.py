@@ -1,38 +1,38 @@
-"""The feature level of a cluster: a small number for the formats that all of its members understand.
+"""The cluster feature level: a version number for the formats that all members understand.
 
-A release supports all levels up to `SUPPORTED_LEVEL`. Members tell one another which they support; a cluster is at the
-lowest level that all of its members support, learners too. The leader raises it by a command in the log, once it has
-heard from every member, so that all replicas are at the new level from the same index on.
+A release supports all levels up to `SUPPORTED_LEVEL`, and members report that level to each other. A cluster moves to
+the highest level that all members support, including learners. Once every member has reported, the leader raises the
+level with a log command, so that all replicas switch at the same index.
 
-| level | since | brings |
+| level | since | adds |
 |-------|-------|--------|
 | 0     | 0.1.0 | puts and deletes |
 | 1     | 0.2.0 | the command that raises the level; users, roles and tokens |
 | 2     | 0.3.0 | revisions, transactions, history, watches and leases |
 | 3     | 0.4.0 | a compaction also removes the values that the compacted revision replaced |
-| 3     | 0.4.0 | a transaction that compares or keeps too much is refused |
+| 3     | 0.4.0 | limits on how much data a transaction compares or retains |
 | 3     | 0.4.0 | the command that raises the revision; `founder`, `claimed`, `committed_revision` in an identity |
-| 3     | 0.4.0 | a change of users never shortens a token |
-| 3     | 0.4.0 | the command that marks the time of a revision, and the records of the timeline |
-| 3     | 0.4.0 | a compare of the number of keys in a range |
-| 3     | 0.4.0 | a compare of the last change of a key, which may be its deletion |
-| 3     | 0.4.0 | a password hash may be bcrypt, as in etcd |
-| 3     | 0.4.0 | `name`, `client_urls` and `moved_from` in the record of a member |
+| 3     | 0.4.0 | an auth change never shortens a token's lifetime |
+| 3     | 0.4.0 | the command that timestamps a revision, and timeline records |
+| 3     | 0.4.0 | compares on the number of keys in a range |
+| 3     | 0.4.0 | compares on a key's last change, including its deletion |
+| 3     | 0.4.0 | bcrypt password hashes, as in etcd |
+| 3     | 0.4.0 | `name`, `client_urls` and `moved_from` in member records |
 
-Rules for whoever adds to what nodes write for one another, be it in the log, the state, a snapshot or a message:
+Rules for changing the format of the log, the state, snapshots or peer messages:
 
-- A change that an older release would misread, or stop at, belongs to a new level, and is written only at that level: a
-  new kind of command, another field in a record of the membership. The level, its release and its contents go into the
-  table.
-- A change that an older release ignores without harm, as a new field of a protobuf message, needs no level.
-- A level never falls, and what a level means never changes. A node that supports less than the cluster's level does not
-  start, is not let in, and is not listened to.
-- Each format has a version beside its code: `PROTOCOL_VERSION` of messages between nodes, `BATCH_VERSION` of commands,
-  `CONF_CHANGE_VERSION`, `MEMBERS_VERSION`, `SESSION_VERSION`, `USERS_VERSION`, `ROLLING_HASH_VERSION`, and
-  `FORMAT_VERSION` of the state, of snapshots, of data directories with their log, and of backups. A node that meets an
-  unknown version stops or refuses, and keeps its data. Only unknown membership changes are ignored, as all members of
-  that release do, and unknown rolling hashes are not compared.
-- `tests/data/` has a sample of each format on disk. The tests open all of them.
+- A change that an older release would misread or fail on needs a new level, and is written only from that level on.
+  Examples are a new command kind and a new field in a membership record. Add the level, its release and its contents to
+  the table.
+- A change that an older release safely ignores, such as a new protobuf field, needs no level.
+- The level never decreases, and a level's meaning never changes. A node that does not support the cluster's level can't
+  start or join, and peers do not accept its messages.
+- Each format has a version constant next to its code: `PROTOCOL_VERSION` for peer messages, `BATCH_VERSION` for
+  commands, `CONF_CHANGE_VERSION`, `MEMBERS_VERSION`, `SESSION_VERSION`, `USERS_VERSION`, `ROLLING_HASH_VERSION`, and
+  `FORMAT_VERSION` for the state, snapshots, data directories with their log, and backups. On an unknown version, a node
+  stops or rejects the input, and keeps its data. There are two exceptions: all members of a release ignore membership
+  changes unknown to it, and unknown rolling hashes are not compared.
+- `tests/data/` has a sample of each on-disk format. The tests open all of them.
 """
 
 from typing import Final, NamedTuple
@@ -50,44 +50,46 @@ LEVEL_OF_FULL_COMPACTION: Final = 3
 """A compaction also removes the values that the compacted revision replaced."""
 
 LEVEL_OF_BOUNDED_TRANSACTIONS: Final = 3
-"""A transaction that compares or keeps too much is refused."""
+"""Limits on how much data a transaction compares or retains."""
 
 LEVEL_OF_NEW_HISTORIES: Final = 3
 """The command that raises the revision, in a restore or a recovery."""
 
 LEVEL_OF_RENEWALS: Final = 3
-"""A change of users never shortens a token."""
+"""An auth change never shortens a token's lifetime."""
 
 LEVEL_OF_TIMELINE: Final = 3
-"""The command that marks the time of a revision."""
+"""The command that timestamps a revision."""
 
 LEVEL_OF_COUNTS: Final = 3
-"""A compare of the number of keys in a range."""
+"""Compares on the number of keys in a range."""
 
 LEVEL_OF_ROUNDS: Final = 3
-"""Rounds change no format. The level tells clients that all members serve them."""
+"""Rounds (see `meteora.client.recipes.shared_rounds`). They need no format change, but clients use the level to detect
+that all members support them.
+"""
 
 LEVEL_OF_UNDO: Final = 3
-"""A compare of the last change of a key, which may be its deletion."""
+"""Compares on a key's last change, including its deletion."""
 
 LEVEL_OF_BCRYPT: Final = 3
-"""A password hash may be bcrypt, as in etcd."""
+"""bcrypt password hashes, as in etcd."""
 
 LEVEL_OF_NAMES: Final = 3
-"""`name`, `client_urls` and `moved_from` in the record of a member."""
+"""`name`, `client_urls` and `moved_from` in member records."""
 
 SUPPORTED_LEVEL: Final = 3
-"""The highest level that this release knows: what it stores, every later release reads."""
+"""The highest level that this release supports. Every later release can read its data."""
 
 _SINCE: Final = {0: "0.1.0", 1: "0.2.0", 2: "0.3.0", 3: "0.4.0"}
 """The first release that supports a level."""
 
 
 class Release(NamedTuple):
-    """The release of a node, as the node reports it. The default is that of level 0, which reports nothing."""
+    """A node's self-reported release. The defaults describe a level 0 node, which does not report one."""
 
     level: int = 0
-    """The highest feature level that it supports."""
+    """The highest feature level that the release supports."""
     version: str = ""
 
     def __str__(self) -> str:
@@ -95,19 +97,18 @@ class Release(NamedTuple):
 
 
 FIRST_RELEASE: Final = Release()
-"""The release of a node of level 0."""
+"""The release of a level 0 node."""
 
 OWN_RELEASE: Final = Release(SUPPORTED_LEVEL, __version__)
-"""Of this program."""
 
 
 def since(level: int) -> str:
-    """The first release that supports `level`, for messages to users."""
+    """Describe the releases that support `level`, for use in messages."""
     return f"release {_SINCE[level]} or later" if level in _SINCE else "a later release"
 
 
 def ensure_supported(level: int, where: str) -> None:
-    """Raises `ReleaseTooOld` if this release does not know a feature level that was found in `where`."""
+    """Raise `ReleaseTooOld` if this release does not support the feature level found in `where`."""
     if level > SUPPORTED_LEVEL:
         raise ReleaseTooOld(
             f"{where} has feature level {level}, but this release supports levels up to {SUPPORTED_LEVEL}: upgrade "

@@ -1,4 +1,4 @@
-"""Keeps the garbage collector away from the modules that the command line imports.
+"""Garbage collector tuning for the CLI's imports.
 
 Modules live as long as the process. Scanning them during the imports, and again at exit, would take a quarter of a
 short command's CPU time.
@@ -10,14 +10,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 owns_process = False
-"""Set by `meteora.__main__`. The objects of another program that calls `meteora.cli.run` must stay collectable."""
+"""Whether `meteora.__main__` runs this process. If an application calls `meteora.cli.run` instead, its objects must
+stay collectable.
+"""
 
 
 @contextmanager
 def without_collection() -> Iterator[None]:
-    """Pause the collector for a block of imports. If it loads a module, exempt all existing objects from collection.
+    """Pause the garbage collector for a block of imports.
 
-    Later objects are collected and finalised as usual.
+    If the block loads a module and `owns_process` is set, freeze all existing objects. Later objects are collected and
+    finalised as usual.
     """
     was_enabled, modules = gc.isenabled(), len(sys.modules)
     gc.disable()

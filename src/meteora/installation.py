@@ -1,4 +1,4 @@
-"""The two packages that install this module: meteora-kv, and meteora-kv-client, which lacks the server."""
+"""Checks for the two distributions: meteora-kv, and meteora-kv-client, which omits the server."""
 
 import os
 import warnings
@@ -18,12 +18,12 @@ _BOTH: Final = (
 
 
 def has_server() -> bool:
-    """Return whether the modules of the server are installed."""
+    """Return whether the server modules are installed."""
     return find_spec("meteora.embedded") is not None
 
 
 def warn_of_both() -> None:
-    """Warn if both packages are in this environment. `importlib.metadata` and `pathlib` would slow each start."""
+    """Warn if both distributions are installed. Avoid `importlib.metadata` and `pathlib`, which slow startup."""
     with suppress(OSError):
         names = os.listdir(os.path.dirname(os.path.dirname(__file__)))  # noqa: PTH120, PTH208
         packages = {name.partition("-")[0] for name in names if name.endswith(".dist-info")}

@@ -1,8 +1,8 @@
-"""DNS lookups for the event loop, none of which waits for that of another name.
+"""Asynchronous DNS lookups that do not block each other.
 
-A lookup can't be cancelled, and takes many seconds if no name server answers. uvloop runs only two at a time, so there
-the retries for one lost peer would queue up before the names of all others. Here each lookup has a thread, and callers
-share the one that runs for their name. The threads are daemons, so none delays a stop.
+A lookup can't be cancelled, and takes many seconds if no name server responds. uvloop runs only two at a time, so
+retries for one lost peer would delay all other names. Here each lookup gets its own thread, and concurrent callers with
+the same query share it. The threads are daemons, so they don't delay shutdown.
 """
 
 import asyncio
@@ -17,20 +17,20 @@ from typing import Any, Final, TypeVar
 _T = TypeVar("_T")
 
 MAX_LOOKUPS: Final = 256
-"""Different lookups at a time. Their names come from members and from accepted certificates."""
+"""Maximum number of distinct concurrent lookups. The names come from members and from accepted certificates."""
 
 _running: Final[dict[object, Future[Any]]] = {}
 
 
 async def addresses_of(host: str, port: int) -> list[tuple[int, Any]]:
-    """Return the family and the socket address of each address of a host. Raises `OSError` or `ValueError`."""
+    """Resolve a host to (family, socket address) pairs. Raises `OSError` or `ValueError`."""
     look_up = partial(socket.getaddrinfo, host, port, type=socket.SOCK_STREAM)
     found = look_up() if _is_address(host) else await _shared((host, port), look_up)
     return [(family, address) for family, _, _, _, address in found]
 
 
 async def name_of(address: str) -> str:
-    """Return the name of an IP address. Raises `OSError` if it has none."""
+    """Return the reverse DNS name of an IP address. Raises `OSError` if it has none."""
     name, _ = await _shared(address, partial(socket.getnameinfo, (address, 0), socket.NI_NAMEREQD))
     return name
 
@@ -47,7 +47,7 @@ async def _shared(key: object, look_up: Callable[[], _T]) -> _T:
     if key not in _running and len(_running) >= MAX_LOOKUPS:
         raise OSError(f"{MAX_LOOKUPS} other DNS lookups are pending")
     new: Future[_T] = Future()
-    new.set_running_or_notify_cancel()  # A caller that gives up can't cancel it then.
+    new.set_running_or_notify_cancel()  # Prevents a cancelled caller from cancelling the shared future.
     result: Future[_T] = _running.setdefault(key, new)
     if result is new:
         new.add_done_callback(lambda _: _running.pop(key))
@@ -61,5 +61,5 @@ async def _shared(key: object, look_up: Callable[[], _T]) -> _T:
 def _run(look_up: Callable[[], _T], result: Future[_T]) -> None:
     try:
         result.set_result(look_up())
-    except Exception as error:  # noqa: BLE001  the callers get it
+    except Exception as error:  # noqa: BLE001  propagated to the callers
         result.set_exception(error)

@@ -1,8 +1,8 @@
-"""Certificates and keys in PEM files, and why one of them can't be used.
+"""Loading of PEM certificates and keys, with diagnostics for unusable files.
 
-Nodes and clients read theirs through this module, and so both accept the same files and explain the same mistakes.
+Nodes and clients both use this module, so they accept the same files and report the same errors.
 
-Rule: no key, and no part of one, is in a message.
+Messages must never contain key material.
 """
 
 import os
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from cryptography import x509
 
 MAX_PEM_BYTES: Final = 4 << 20
-"""The certificates of all authorities that browsers trust are a quarter of a MiB."""
+"""Maximum PEM file size. For comparison, a browser's full CA bundle is about 256 KiB."""
 
 _LABEL: Final = re.compile(rb"-----BEGIN ([A-Z0-9 ]+)-----")
 
@@ -34,45 +34,46 @@ _BINARY_FORMS: Final = {
     rb"\x30([\x00-\x7f]|\x81.|\x82..)\x02\x01[\x00\x01]": "pkey -inform DER",
     rb"\x30(\x81.|\x82..)\x30": "x509 -inform DER",
 }
-"""The command that converts a binary file to PEM, by the first bytes of the file: a sequence, its length, and in it the
-version of a format, or of a certificate another sequence."""
+"""The openssl subcommand that converts a binary file to PEM, keyed by the file's leading bytes. These are an ASN.1
+SEQUENCE tag and length, followed by a version number or, in a certificate, another SEQUENCE.
+"""
 
 _KEYS_OF_GRPC: Final = frozenset({"RSA", "ECDSA on secp256r1", "ECDSA on secp384r1"})
-"""The kinds of keys that BoringSSL accepts by default. gRPC does not change that."""
+"""The key types that BoringSSL accepts by default. gRPC keeps that default."""
 
 _REASONS: Final = {"EE_KEY_TOO_SMALL": "its key is too short, and RSA needs 2048 bits"}
-"""OpenSSL's reasons in plainer words."""
+"""Readable explanations for OpenSSL reason codes."""
 
 
 class PemFile(NamedTuple):
     """A PEM file."""
 
     name: str
-    """The file in messages: its path, after its option if there is one."""
+    """Display name for messages: the path, preceded by the option name if there is one."""
     path: Path
     content: bytes
-    """ASCII, with the line ends that OpenSSL reads."""
+    """The content as ASCII, with line endings normalized for OpenSSL."""
 
     @property
     def labels(self) -> set[bytes]:
-        """Return the kinds of blocks in the file, such as `CERTIFICATE`."""
+        """The block labels in the file, such as `CERTIFICATE`."""
         return set(_LABEL.findall(self.content))
 
     @property
     def has_certificate(self) -> bool:
-        """Return whether the file has the label of a certificate."""
+        """Whether the file has a certificate block."""
         return bool(self.labels & _CERTIFICATES)
 
     @property
     def has_key(self) -> bool:
-        """Return whether the file has the label of a private key."""
+        """Whether the file has a private key block."""
         return any(label.endswith(b"PRIVATE KEY") for label in self.labels)
 
 
 def read_pem(path: Path, option: str = "") -> PemFile:
-    """Read a file. Raises `ConfigurationError` if it can't be read, or holds nothing in PEM.
+    """Read a PEM file. Raises `ConfigurationError` if it is unreadable or has no PEM blocks.
 
-    `option`: the option that named the file, for messages.
+    `option` is the option that specified the file, for messages.
     """
     name = f"{option} {path}".lstrip()
     try:
@@ -87,7 +88,7 @@ def read_pem(path: Path, option: str = "") -> PemFile:
 
 def certificates_in(file: PemFile) -> "list[x509.Certificate]":
     """Return the certificates in a file. Raises `ConfigurationError` if there is none that can be read."""
-    # Takes longer to load than a command runs, and only TLS needs it.
+    # This import takes longer than a typical command, and only TLS needs it.
     from cryptography import x509  # noqa: PLC0415
 
     try:
@@ -97,7 +98,7 @@ def certificates_in(file: PemFile) -> "list[x509.Certificate]":
 
 
 def load_authorities(context: ssl.SSLContext, file: PemFile) -> None:
-    """Let `context` trust the certificates in a file. Raises `ConfigurationError` if there are none."""
+    """Load a file's certificates into `context` as trusted CAs. Raises `ConfigurationError` if there are none."""
     try:
         context.load_verify_locations(cadata=file.content.decode("ascii"))
     except (ssl.SSLError, ValueError) as error:
@@ -105,7 +106,7 @@ def load_authorities(context: ssl.SSLContext, file: PemFile) -> None:
 
 
 def load_pair(context: ssl.SSLContext, cert: PemFile, key: PemFile) -> None:
-    """Let `context` show a certificate. Raise `ConfigurationError` with the reason if the files don't fit."""
+    """Load a certificate and key into `context`. Raise `ConfigurationError` if they are unusable or mismatched."""
     try:
         with _as_path(cert.content) as cert_path, _as_path(key.content) as key_path:
             context.load_cert_chain(cert_path, key_path, password=_reject_encrypted)
@@ -121,7 +122,7 @@ def load_pair(context: ssl.SSLContext, cert: PemFile, key: PemFile) -> None:
 def why_not_for_grpc(certificate: "x509.Certificate") -> str | None:
     """Return why gRPC's C library can't use a certificate, or None if it can.
 
-    The clients of that library are those in Python, C++, Ruby and PHP. Go and Java know more kinds of keys.
+    The Python, C++, Ruby and PHP clients use that library. Go and Java support more key types.
     """
     kind = _kind_of_key(certificate)
     if kind in _KEYS_OF_GRPC:
@@ -143,20 +144,20 @@ def _kind_of_key(certificate: "x509.Certificate") -> str:
 
 
 def _normalized(data: bytes) -> bytes:
-    """Return the ASCII in `data`, without the white space that editors and copying add.
+    """Return the ASCII content of `data`, without whitespace added by editors or copy and paste.
 
-    Everything else is in comments, in any encoding.
+    Non-ASCII characters are dropped, because they belong only in comments.
     """
     mark, encoding = encoding_of(data)
     text = data[len(mark) :].decode(encoding, errors="ignore")
     lines = [line.strip() for line in text.encode("ascii", errors="ignore").splitlines()]
-    # An empty line has a meaning after the headers of an encrypted key alone.
+    # An empty line is significant only after the headers of an encrypted key.
     kept = [line for before, line in zip([b"", *lines], lines, strict=False) if line or b":" in before]
     return b"".join(line + b"\n" for line in kept)
 
 
 def _without_pem(path: Path, data: bytes) -> str:
-    """Return the format of a file without PEM."""
+    """Describe a file that has no PEM blocks, as a phrase to follow its name."""
     if not data.strip():
         return "is empty"
     if b"\0" in data and b"B\0E\0G\0I\0N" in data:
@@ -191,7 +192,7 @@ def _why_no_pair(cert: PemFile, key: PemFile, error: Exception) -> str:
 
 
 def _mismatch(cert: PemFile, key: PemFile) -> str | None:
-    """Return why a key is not that of the first certificate; None if it is."""
+    """Return why the key does not match the first certificate, or None if it matches."""
     from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415
     from cryptography.hazmat.primitives.serialization import load_pem_private_key  # noqa: PLC0415
 
@@ -215,7 +216,7 @@ def _quoted(path: Path) -> str:
 
 
 class _Encrypted(Exception):
-    """The key asks for a password."""
+    """The key is password-protected."""
 
 
 def _reject_encrypted() -> NoReturn:
@@ -225,18 +226,18 @@ def _reject_encrypted() -> NoReturn:
 
 @contextmanager
 def _as_path(content: bytes) -> Iterator[str]:
-    """Give `content` a path for a while: OpenSSL reads a server's certificate and key only from files.
+    """Yield a temporary path with `content`, because `ssl` loads certificate chains and keys only from files.
 
-    The original files are read once, so that the checked content is the one in use, and because a pipe can't be read
-    twice.
+    The original files are read only once, so that the validated content is also the content in use, and because a pipe
+    can't be read twice.
     """
     if sys.platform == "linux" and hasattr(os, "memfd_create"):
-        # In memory: a container may have no temporary folder, and a key is not to be written to a disk.
+        # Use memory: a container may have no temporary directory, and keys should not be written to disk.
         with os.fdopen(os.memfd_create("pem", os.MFD_CLOEXEC), "wb", buffering=0) as file:
             file.write(content)
             yield f"/proc/self/fd/{file.fileno()}"
     else:
-        # Windows lets nobody else open a temporary file that is still open.
+        # On Windows, a temporary file can't be opened a second time while it is still open.
         with tempfile.TemporaryDirectory() as folder:
             (path := Path(folder, "pem")).write_bytes(content)
             yield str(path)

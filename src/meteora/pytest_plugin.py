@@ -1,8 +1,8 @@
-"""Fixtures for the tests of programs that use Meteora.
+"""Pytest fixtures for applications that use Meteora.
 
-Rule: pytest loads this module in every run, so it imports nothing of Meteora until a test uses a fixture.
+pytest loads this module in every run, so it must defer Meteora imports until a test uses a fixture.
 
-PYTEST_DONT_REWRITE: a program may have imported it before pytest does.
+PYTEST_DONT_REWRITE: an application may have imported this module before pytest does.
 """
 
 import os
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from meteora.embedded.scratch import ScratchNode
 
 SHOWN_CHARACTERS: Final = 20_000
-"""Characters of each node's log in the report of a failed test."""
+"""Number of trailing characters of each node's log to include in a failure report."""
 
 
 @pytest.fixture(scope="session")
@@ -31,7 +31,7 @@ def _meteora_scratch_node() -> Iterator["ScratchNode"]:
 
 @pytest.fixture(scope="session")
 def meteora_endpoint(_meteora_scratch_node: "ScratchNode") -> Iterator[str]:
-    """Yield the address of the node that serves all tests of a process. `METEORA_ENDPOINTS` names it from now on."""
+    """Yield the address of the node shared by all tests in this process, and set `METEORA_ENDPOINTS` to it."""
     with pytest.MonkeyPatch.context() as monkeypatch:
         _set_endpoints(monkeypatch, _meteora_scratch_node.node.endpoint)
         yield _meteora_scratch_node.node.endpoint
@@ -39,7 +39,7 @@ def meteora_endpoint(_meteora_scratch_node: "ScratchNode") -> Iterator[str]:
 
 @pytest.fixture(scope="session")
 def meteora_session_client(meteora_endpoint: str) -> Iterator["Client"]:
-    """Yield one client of that node for all tests. This fixture removes no key."""
+    """Yield a session-scoped client for the shared node. This fixture does not delete any keys."""
     from meteora.client import Client  # noqa: PLC0415  see above
     from meteora.embedded.cluster import TIMEOUT_SECONDS  # noqa: PLC0415  see above
 
@@ -51,7 +51,7 @@ def meteora_session_client(meteora_endpoint: str) -> Iterator["Client"]:
 def meteora_client(
     _meteora_scratch_node: "ScratchNode", request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> Iterator["Client"]:
-    """Yield a client of an empty store, which `METEORA_ENDPOINTS` names. One node serves all tests of a process."""
+    """Empty the shared node, set `METEORA_ENDPOINTS` to it, and yield a client for it."""
     from meteora.client.recipes.mirror_monitor import refresh_mirrors  # noqa: PLC0415  see above
     from meteora.embedded.cluster import TIMEOUT_SECONDS  # noqa: PLC0415  see above
 
@@ -67,21 +67,21 @@ def meteora_client(
 
 @pytest.fixture
 def meteora_async_client(meteora_client: "Client", _meteora_scratch_node: "ScratchNode") -> Iterator["AsyncClient"]:  # noqa: ARG001  it empties the store
-    """Yield an asyncio client of an empty store. It works on any event loop, and so with any plugin for asyncio."""
+    """Yield an asyncio client for an empty store. It works with any event loop and any asyncio pytest plugin."""
     import asyncio  # noqa: PLC0415  see above
 
     from meteora.embedded.cluster import TIMEOUT_SECONDS  # noqa: PLC0415  see above
 
     client = _meteora_scratch_node.node.async_client(timeout_seconds=TIMEOUT_SECONDS)
     yield client
-    # With a factory, the runner leaves the current loop of such a plugin alone.
+    # With `loop_factory`, the runner does not replace the current loop, which an asyncio plugin may own.
     with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
         runner.run(client.close())
 
 
 @pytest.fixture
 def meteora_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator["Cluster"]:
-    """Yield three new nodes, which `METEORA_ENDPOINTS` names. The test can kill, pause and isolate each."""
+    """Yield a new three-node cluster and set `METEORA_ENDPOINTS`. The test can kill, pause and isolate nodes."""
     from meteora.embedded.cluster import Cluster  # noqa: PLC0415  see above
 
     with Cluster() as cluster:
@@ -92,7 +92,7 @@ def meteora_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPa
 
 
 def _set_endpoints(monkeypatch: pytest.MonkeyPatch, endpoints: str) -> None:
-    """Direct `Client.from_env()` and the commands to the test's nodes, without the login of another cluster."""
+    """Point `Client.from_env()` and the CLI at the test's nodes, and clear settings meant for another cluster."""
     from meteora.client.environment import VARIABLES  # noqa: PLC0415  see above
 
     for name in VARIABLES & os.environ.keys():

@@ -1,4 +1,4 @@
-"""The setting `--history`: how much history of the keys a cluster keeps."""
+"""The `--history` setting, which controls how much key history a cluster retains."""
 
 import re
 from contextlib import suppress
@@ -11,18 +11,20 @@ UNTIL_COMPACT: Final = "until-compact"
 
 
 class Retention(NamedTuple):
-    """The history to keep: that of a time, a number of revisions, or with neither all until a client compacts."""
+    """History retention as a duration or a revision count. If both are 0, history is kept until a client compacts."""
 
     seconds: float = 0.0
     revisions: int = 0
 
 
 DEFAULT_HISTORY: Final = "10m"
-"""Kubernetes, which reads lists and watches from the past, needs five minutes. Deleted secrets stay as long."""
+"""Default retention. Kubernetes needs five minutes for lists and watches at past revisions. A longer retention also
+keeps deleted secrets longer.
+"""
 
 
 def parse_retention(text: str) -> Retention:
-    """Return the retention that a value of `--history` names. Raise `ConfigurationError`."""
+    """Parse a `--history` value. Raise `ConfigurationError` if it is invalid."""
     plain = text.strip()
     if plain.lower() == UNTIL_COMPACT:
         return Retention()

@@ -1,7 +1,7 @@
-"""The declaration of settings: once, at their fields of `NodeConfig`.
+"""Setting declarations. Each setting is declared once, on its `NodeConfig` field.
 
-The option of `meteora start`, the variable in the environment, the key in a TOML file, and the row in
-docs/reference/configuration.md all come from it. A kind is plain data; `cli/setting_types.py` has the converters.
+The `meteora start` option, the environment variable, the TOML key and the row in docs/reference/configuration.md are
+all derived from that declaration. A `Kind` is plain data; the converters are in `cli/setting_types.py`.
 """
 
 import json
@@ -18,12 +18,12 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Flag:
-    """On or off: an option without a value."""
+    """A boolean option that takes no value."""
 
 
 @dataclass(frozen=True, slots=True)
 class Text:
-    """Any text; `metavar` stands for it in help texts."""
+    """A string. `metavar` is its placeholder in help texts."""
 
     metavar: str
 
@@ -37,7 +37,7 @@ class WholeNumber:
     maximum: int
     minimum: int = 1
     reason: str = ""
-    """The reason for the maximum."""
+    """Explanation of the range, shown in errors."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,17 +47,17 @@ class Size(WholeNumber):
 
 @dataclass(frozen=True, slots=True)
 class Count:
-    """A number of things, possibly 0."""
+    """A non-negative integer."""
 
 
 @dataclass(frozen=True, slots=True)
 class Seconds:
-    """A time span above 0."""
+    """A positive duration."""
 
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """One of a few words."""
+    """One of a fixed set of strings."""
 
     words: tuple[str, ...]
 
@@ -74,9 +74,9 @@ class Directory:
 
 @dataclass(frozen=True, slots=True)
 class Names:
-    """Any number of names: with commas between in an option or the environment, an array in TOML.
+    """A list of strings: comma-separated in an option or environment variable, and an array in TOML.
 
-    `metavar` stands for them in help texts.
+    `metavar` is its placeholder in help texts.
     """
 
     metavar: str
@@ -97,21 +97,21 @@ class Setting:
     default: Any
     meaning: str
     default_meaning: str
-    """The effect without a value, where `default` doesn't say it."""
+    """Description of the default behaviour, if `default` does not convey it."""
 
     @property
     def key(self) -> str:
-        """Return its name in a TOML file: `raft-port`."""
+        """The TOML key, such as `raft-port`."""
         return next(option for option in self.options if option.startswith("--")).removeprefix("--")
 
     @property
     def variable(self) -> str:
-        """Return its name in the environment: `METEORA_RAFT_PORT`."""
+        """The environment variable, such as `METEORA_RAFT_PORT`."""
         return f"METEORA_{self.key.replace('-', '_').upper()}"
 
 
 def setting(default: T, *options: str, kind: Kind, meaning: str, default_meaning: str = "") -> T:
-    """Declare a field that users can set. Its variable and its key are named after the long one of `options`."""
+    """Declare a user-configurable field. Its variable and TOML key are derived from the long option name."""
 
     def declare(name: str) -> Setting:
         return Setting(
@@ -127,7 +127,7 @@ def setting(default: T, *options: str, kind: Kind, meaning: str, default_meaning
 
 
 def declared(dataclass_type: type) -> tuple[Setting, ...]:
-    """Return the settings of a dataclass, in order. Fields without `setting` are not among them."""
+    """Return the settings of a dataclass in order, skipping fields not declared with `setting`."""
     found: list[Setting] = []
     for each in fields(dataclass_type):
         declare: Callable[[str], Setting] | None = each.metadata.get(_METADATA_KEY)
@@ -137,7 +137,7 @@ def declared(dataclass_type: type) -> tuple[Setting, ...]:
 
 
 def parse_size(value: str | int) -> int:
-    """Return the bytes of a size, rounded up. Raise `ValueError`, also for `1G`: programs disagree on its meaning."""
+    """Parse a size into bytes, rounding up. Raise `ValueError` if it is invalid or ambiguous, such as `1G`."""
     text = str(value).strip().lower()
     if not (found := re.fullmatch(r"(\d+)(?:\.(\d+))? ?([kmgt])(b|ib?)", text)):
         return int(text.removesuffix("b"))
@@ -154,7 +154,7 @@ def as_toml(value: Any) -> str:
 
 
 def as_plain(value: Any) -> Any:
-    """Return a setting's value as TOML and JSON have it."""
+    """Convert a setting's value to a type that TOML and JSON can represent."""
     if isinstance(value, Path):
         return str(value)
     return list(value) if isinstance(value, tuple) else value

@@ -1,11 +1,11 @@
-"""Text files, as people, editors and shells save them.
+"""Reading of text files in the encodings that editors and shells produce.
 
-Every command and every node reads its text through this module. The rules:
+Commands and nodes share these rules:
 
-- A byte order mark names the encoding, which is UTF-8, UTF-16 or UTF-32. The mark is no part of the text.
-- Text without a mark is UTF-8.
-- Every read has a limit, and so an endless file is rejected soon.
-- Each error names the file, the cause and the way out.
+- A byte order mark (BOM) selects UTF-8, UTF-16 or UTF-32, and is stripped from the text.
+- Text without a BOM is UTF-8.
+- Every read has a size limit, so an endless file is rejected quickly.
+- Errors state the file, the cause and, where possible, the fix.
 """
 
 import codecs
@@ -19,28 +19,28 @@ from typing import BinaryIO, Final
 from meteora.errors import ConfigurationError
 
 PIPE_SECONDS: Final = 5.0
-"""Seconds until a reader gives up a named pipe that no process writes to."""
+"""Seconds to wait for a writer on a named pipe."""
 
 _ENCODINGS: Final = {
     codecs.BOM_UTF8: "utf-8",
-    # These two begin with the marks of UTF-16, or look like it.
+    # Check UTF-32 first, because its little-endian BOM begins with that of UTF-16.
     codecs.BOM_UTF32_LE: "utf-32-le",
     codecs.BOM_UTF32_BE: "utf-32-be",
     codecs.BOM_UTF16_LE: "utf-16-le",
     codecs.BOM_UTF16_BE: "utf-16-be",
 }
-"""Encodings by their byte order marks, longer marks before those that they begin with."""
+"""Encodings keyed by byte order mark. Each mark precedes any mark that is its prefix."""
 
 LONGEST_MARK_BYTES: Final = 4
 
 _NO_WAIT: Final[int] = getattr(os, "O_NONBLOCK", 0)
-"""Without this flag, opening a named pipe blocks until there is a writer. Windows has neither."""
+"""Flag that keeps `open` from blocking on a named pipe that has no writer. It is 0 on Windows, which has no FIFOs."""
 
 
 def read_text(path: Path, max_bytes: int) -> str:
-    """Return the text of a file, whose lines end in a line feed, however they were saved.
+    """Return a file's text with line endings normalized to line feeds.
 
-    Raises `ConfigurationError` for a file that can't be read, or is not text.
+    Raises `ConfigurationError` if the file is unreadable or is not text.
     """
     return decoded(read_file(path, max_bytes), str(path)).replace("\r\n", "\n").replace("\r", "\n")
 
@@ -85,9 +85,9 @@ if sys.platform != "win32":
 
 
 def decoded(data: bytes, name: str) -> str:
-    """Return `data` as text. Raise `ConfigurationError` with the line if it is not text.
+    """Decode `data`. Raise `ConfigurationError` with the line number if it is not valid text.
 
-    `name`: the source of the data, for messages.
+    `name` identifies the source in messages.
     """
     mark, encoding = encoding_of(data)
     try:
@@ -109,27 +109,27 @@ def encoding_of(data: bytes) -> tuple[bytes, str]:
 
 
 def without_traces_of_files(value: str) -> str:
-    """Return the value of a variable without the byte order mark and the line end of the file that it came from.
+    """Strip a leading byte order mark and trailing line endings from a variable's value.
 
-    `$(cat FILE)` and files of variables leave them, if FILE was saved on Windows.
+    `$(cat FILE)` and environment files leave these in place if the file was saved on Windows.
     """
     return value.removeprefix("\ufeff").rstrip("\r\n")
 
 
 class TextLines:
-    """The lines of a stream, one after the other. Nothing beyond them is taken from the stream."""
+    """A line reader that never consumes input beyond the line it returns."""
 
     def __init__(self, source: BinaryIO, max_line_bytes: int) -> None:
         self._source = source
         self._max_line_bytes = max_line_bytes
         self._encoding = ""
-        """Empty until the first line."""
+        """The detected encoding. Empty until the first line is read."""
 
     def read(self) -> bytes:
-        """Return the next line as UTF-8, with its end; nothing at the end of the stream.
+        """Return the next line as UTF-8, including its line ending, or empty bytes at EOF.
 
-        A line longer than the limit comes in pieces. A stream without a mark is not checked for being UTF-8. Raises
-        `OSError`, and `UnicodeDecodeError` for a stream that is not in the encoding of its mark.
+        A line longer than the limit is returned in chunks. UTF-8 input is not validated. Raises `OSError`, or
+        `UnicodeDecodeError` for invalid UTF-16 or UTF-32.
         """
         line = self._source.readline(self._max_line_bytes)
         if not self._encoding:
@@ -140,7 +140,7 @@ class TextLines:
         return self._transcoded(line)
 
     def _transcoded(self, line: bytes) -> bytes:
-        """Return the whole line that begins with `line`, which may end in a letter that has the byte of a line feed."""
+        """Read the rest of `line` and convert it to UTF-8. `readline` may have stopped at 0x0A inside a character."""
         end = "\n".encode(self._encoding)
         unit_bytes = len(end)
         while line and len(line) < self._max_line_bytes:

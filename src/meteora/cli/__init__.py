@@ -1,14 +1,14 @@
-"""The command `meteora`.
+"""The `meteora` command.
 
 Each group of commands has a module: `start` and `etcd` run a node. `kv`, `watch`, `transactions`, `locks` and `leases`
-use keys. `cluster` shows and changes the members, and `users` the users and roles. `disk` checks the data of a stopped
-node, or makes a new cluster of it. `backup` takes and restores backups, `export` writes and reads keys as lines of
-JSON, and `etcd_snapshot` data for etcd. `inspection` shows what fills the store, and who uses it. `history` lists and
-undoes changes. `configuration` shows a node's settings, and `completion` is for shells. `menu` lays out the help.
-`archive` keeps a continuous backup. `check_etcd` finds the obstacles of a swap.
+work with keys. `cluster` manages members, and `users` manages users and roles. `disk` verifies, recovers or downgrades
+a stopped node. `backup` takes and restores backups, and `archive` keeps a continuous backup. `export` writes and reads
+keys as JSON Lines, and `etcd_snapshot` writes snapshots for etcd. `inspection` shows space usage and client activity.
+`history` lists and undoes changes. `check_etcd` finds migration blockers. `configuration` shows a node's settings,
+`completion` sets up shell completion, and `menu` lays out the help.
 
-Rule: an error is one line on stderr that begins with `meteora: error:`, and an exit status that gives its kind
-(`exit_status`). A run imports only the module of its command, and that imports slow modules only when it needs them.
+An error is one line on stderr that begins with `meteora: error:`, and the exit status identifies its kind
+(`exit_status`). Command modules are loaded on demand, and they defer slow imports until needed.
 """
 
 import sys
@@ -33,10 +33,10 @@ __all__ = ["commands", "main", "run"]
 
 
 _BUILD = "compiled" if find_spec("meteora.compiled__mypyc") else "pure Python"
-"""The library is part of wheels that `tools/compile_modules.py` has compiled modules for."""
+"""Build type for --version. Only wheels compiled by `tools/compile_modules.py` contain the mypyc library."""
 
 _OF_NODES = frozenset({"rocksdict", "uvloop", "fcntl", "resource"})
-"""Modules that only a node needs, and that some Pythons lack."""
+"""Modules that only a node needs and that some Python installations lack."""
 
 _EXAMPLES = examples(
     "meteora start                 run a single node",
@@ -132,6 +132,6 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _report(message: str) -> None:
-    """Write an error to stderr, in one line whatever it contains."""
+    """Write an error to stderr, collapsed into a single line."""
     line = " ".join(filter(None, map(str.strip, message.split("\n"))))
     click.echo(f"meteora: error: {printable(line)}", err=True)

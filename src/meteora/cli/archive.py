@@ -1,4 +1,4 @@
-"""The command that keeps an archive."""
+"""The `archive` command, which keeps a continuous backup."""
 
 import asyncio
 import signal
@@ -53,11 +53,12 @@ def _duration(text: str) -> float:
 @with_output_format
 @with_options_of_client
 def archive(location: str, is_list: bool, is_check: bool, **options: Any) -> int:
-    """Keep every revision of a cluster in LOCATION, until Ctrl-C: a directory, or a URL such as s3://bucket/path.
+    """Continuously back up a cluster to LOCATION, until Ctrl-C.
 
-    The archive has a backup, and then each change within two seconds. `restore`, `history`, `get`, `export` and `undo`
-    read any moment of it by --from-archive. Several archivers may run: one writes, and the others stand by. With auth
-    enabled, the user needs the role root.
+    LOCATION is a directory or a URL such as s3://bucket/path. The archive holds a base backup and every later revision,
+    normally written within two seconds. With --from-archive, `restore`, `history`, `get`, `export` and `undo` can read
+    any point in time that it covers. If several archivers run, one writes and the others stand by. With authentication
+    enabled, the user needs the root role.
     """
     if is_list or is_check:
         return _show(location, reads_files=is_check)
@@ -66,9 +67,9 @@ def archive(location: str, is_list: bool, is_check: bool, **options: Any) -> int
 
 @with_client
 def _keep(client: "Client", location: str, keep_seconds: float, metrics_address: str | None) -> int:
-    from meteora.archive.archiver import Archiver  # noqa: PLC0415  takes long to load
-    from meteora.archive.location import location_of  # noqa: PLC0415  likewise
-    from meteora.observability import archive_metrics, logs, standard_streams  # noqa: PLC0415  likewise
+    from meteora.archive.archiver import Archiver  # noqa: PLC0415  slow import
+    from meteora.archive.location import location_of  # noqa: PLC0415  slow import
+    from meteora.observability import archive_metrics, logs, standard_streams  # noqa: PLC0415  slow import
 
     standard_streams.unblock_stderr()
     logs.configure("info", "text")
@@ -87,9 +88,9 @@ async def _until_signal(archiver: "Archiver") -> None:
 
 
 def _show(location: str, *, reads_files: bool) -> int:
-    from meteora.archive.coverage import Coverage  # noqa: PLC0415  likewise
-    from meteora.archive.layout import existing_timelines  # noqa: PLC0415  likewise
-    from meteora.archive.location import location_of  # noqa: PLC0415  likewise
+    from meteora.archive.coverage import Coverage  # noqa: PLC0415  slow import
+    from meteora.archive.layout import existing_timelines  # noqa: PLC0415  slow import
+    from meteora.archive.location import location_of  # noqa: PLC0415  slow import
 
     problems: list[str] = []
     timelines = existing_timelines(location_of(location))
@@ -108,7 +109,7 @@ def _show(location: str, *, reads_files: bool) -> int:
 
 
 def _write_timeline(coverage: "Coverage", *, is_alone: bool) -> None:
-    from meteora.archive.layout import moment_text  # noqa: PLC0415  likewise
+    from meteora.archive.layout import moment_text  # noqa: PLC0415  slow import
 
     timeline = coverage.timeline
     cluster, files, size_bytes = f"{timeline.cluster_id:016x}", len(timeline.sizes), sum(timeline.sizes.values())

@@ -1,4 +1,4 @@
-"""The commands that take a backup of a running cluster, and make a new cluster of a backup."""
+"""The commands that back up a running cluster and restore a backup as a new cluster."""
 
 import os
 import shlex
@@ -32,16 +32,16 @@ if TYPE_CHECKING:
     from meteora.offline.restore import Read
 
 _PLACE: Final = ("address", "raft_port", "kv_port", "advertise_address")
-"""Settings that are part of a node's addresses."""
+"""Settings that determine a node's addresses."""
 
 _PACKED: Final = {b"\x1f\x8b": "gzip", b"PK": "zip", b"\x28\xb5\x2f\xfd": "zstd", b"\xfd7zXZ": "xz", b"BZh": "bzip2"}
-"""The first bytes of compressed files, with their programs."""
+"""Compression formats, keyed by magic number."""
 
 _quiet = click.option("--quiet", "is_quiet", is_flag=True, help="Hide the progress bar.")
 
 
 class _Summary(NamedTuple):
-    """The contents of a backup, for people and for programs."""
+    """A description of a backup, as text and as JSON fields."""
 
     text: str
     fields: dict[str, Any]
@@ -82,11 +82,11 @@ def _take(client: "Client", file: Path, serializable: bool, is_quiet: bool) -> i
 @with_output_format
 @with_options_of_client
 def backup(file: Path, is_check: bool, is_quiet: bool, **options: Any) -> int:
-    """Write all data of a running cluster into FILE, as it is at one instant.
+    """Write a consistent backup of a running cluster to FILE.
 
-    The backup has every write that was acknowledged before. The cluster stays in use while it is taken. The file gets
-    its name, and replaces an older one, only when it is complete and on disk; only its owner can read it. With -, the
-    backup goes to stdout.
+    By default, the backup contains every write acknowledged before it started. The cluster keeps serving requests. FILE
+    is created or replaced only once the backup is complete and on disk, and only its owner can read it. If FILE is -,
+    the backup is written to stdout.
     """
     if is_check:
         summary = _verified(file, is_quiet)
@@ -126,14 +126,14 @@ def restore(
     is_quiet: bool,
     **settings: Any,
 ) -> int:
-    """Make the data directory of a new cluster's first node from FILE: a backup, or a snapshot of etcd 3.4 to 3.7.
+    """Restore a backup or an etcd snapshot as the first node of a new cluster.
 
-    This command starts no node: `meteora start` with the same -i and -d does, and other nodes join it with -p. With -,
-    the backup comes from stdin. --from-archive restores a moment of an archive instead: the last one, unless --revision
-    or --at names another.
+    FILE is a Meteora backup or a snapshot from etcd 3.4 to 3.7; - reads it from stdin. The command only creates the
+    data directory. Run `meteora start` with the same -i and -d, then add other nodes with -p. --from-archive restores
+    from an archive instead, at its latest point in time unless --revision or --at selects another.
     """
-    from meteora.offline.restore import restore_backup, restore_etcd_snapshot, saved_seconds  # noqa: PLC0415  likewise
-    from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
+    from meteora.offline.restore import restore_backup, restore_etcd_snapshot, saved_seconds  # noqa: PLC0415  slow import
+    from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  slow import
 
     if file is not None and archive is not None:
         raise click.UsageError("FILE and --from-archive are mutually exclusive")
@@ -174,14 +174,14 @@ def restore(
 
 
 def is_of_etcd(source: BufferedReader) -> bool:
-    """Return whether a file begins with the number of page 0. A pipe may show only its first byte."""
+    """Return whether a file starts like an etcd database, with page id 0. A pipe may expose only one byte."""
     return source.peek(1)[:1] == b"\x00"
 
 
 def _restore_archive(archive: str, target: "Target", config: NodeConfig, bump_revision: int | None) -> int:
-    from meteora.archive.layout import moment_text  # noqa: PLC0415  takes long to load
-    from meteora.archive.location import location_of  # noqa: PLC0415  likewise
-    from meteora.archive.restore import restore_archive  # noqa: PLC0415  likewise
+    from meteora.archive.layout import moment_text  # noqa: PLC0415  slow import
+    from meteora.archive.location import location_of  # noqa: PLC0415  slow import
+    from meteora.archive.restore import restore_archive  # noqa: PLC0415  slow import
 
     revision, unix_ms, first_revision, is_auth_enabled = restore_archive(
         location_of(archive),
@@ -202,7 +202,7 @@ def _restore_archive(archive: str, target: "Target", config: NodeConfig, bump_re
 
 
 def _warn_of_clock(saved_seconds: float | None, bump_revision: int | None) -> None:
-    from meteora.offline.restore import is_clock_before  # noqa: PLC0415  takes long to load
+    from meteora.offline.restore import is_clock_before  # noqa: PLC0415  slow import
 
     if bump_revision is None and saved_seconds is not None and is_clock_before(saved_seconds):
         warn(
@@ -220,15 +220,15 @@ def _write_how_to_start(config: NodeConfig) -> None:
 
 
 def _refuse_if_in_use(source: BufferedReader) -> None:
-    """Raise `BackupDamaged` if a running etcd has locked the file: it changes while it is read."""
-    import fcntl  # noqa: PLC0415  the commands of clients must load without it
+    """Raise `BackupDamaged` if a running etcd has locked the file, because it could change during the read."""
+    import fcntl  # noqa: PLC0415  client commands must load without fcntl
 
     try:
         fcntl.flock(source, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
         raise BackupDamaged("it is in use by a running etcd: save a snapshot with etcdctl snapshot save") from None
     except OSError:
-        return  # The file system has no locks, so no etcd runs on it.
+        return  # The file system does not support locks, so etcd can't be running on it.
 
 
 def _summary_of_etcd(found: "Contents | Checked", **first_count: int) -> _Summary:
@@ -245,7 +245,7 @@ def _summary_of_etcd(found: "Contents | Checked", **first_count: int) -> _Summar
 
 
 def warn_of_passwords(names: Sequence[str]) -> None:
-    """Name the users that could not log in on an etcd with this data."""
+    """Warn about users whose password hashes etcd can't verify."""
     if names:
         warn(
             f"etcd can't check the passwords of these users: {', '.join(names)}. Reset the passwords (at most 72 "
@@ -271,7 +271,7 @@ def _write_advice(contents: "Contents", config: NodeConfig) -> None:
 
 
 def _start_command(config: NodeConfig) -> str:
-    """Return the command that starts a node at the addresses of the restored one."""
+    """Return the command line that starts the restored node with its configured addresses."""
     words = ["meteora", "start", "-i", str(config.node_id), "-d", str(config.data_directory)]
     for setting in SETTINGS:
         value = getattr(config, setting.field)
@@ -282,8 +282,8 @@ def _start_command(config: NodeConfig) -> str:
 
 def _verified(file: Path, is_quiet: bool) -> _Summary:
     """Check a backup of either format, and return its summary."""
-    from meteora.offline.etcd.reading import seekable, verify_snapshot  # noqa: PLC0415  takes long to load
-    from meteora.offline.restore import verify_backup  # noqa: PLC0415  likewise
+    from meteora.offline.etcd.reading import seekable, verify_snapshot  # noqa: PLC0415  slow import
+    from meteora.offline.restore import verify_backup  # noqa: PLC0415  slow import
 
     with opened_backup(file) as (source, size_bytes), progress("reading", is_quiet=is_quiet) as show:
         if not is_of_etcd(source):
@@ -312,7 +312,7 @@ def _summary(read: "Read") -> _Summary:
 
 @contextmanager
 def opened_backup(file: Path) -> Iterator[tuple[BufferedReader, int]]:
-    """Open a backup, and return it with its size in bytes, 0 if that isn't known. Errors name the file."""
+    """Open a backup and yield it with its size in bytes (0 if unknown). Add the file name to errors."""
     try:
         if str(file) == "-":
             yield _unpacked(cast(BufferedReader, standard_input())), 0

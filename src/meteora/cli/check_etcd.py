@@ -1,4 +1,4 @@
-"""The command that finds the obstacles of a swap while etcd still serves."""
+"""The command that checks a running etcd for blockers to an in-place migration."""
 
 import asyncio
 import os
@@ -36,15 +36,15 @@ if TYPE_CHECKING:
 @with_output_format
 @with_async_client
 async def check_etcd(client: "AsyncClient", command: tuple[str, ...]) -> int:
-    """Check whether a running etcd can be swapped for Meteora.
+    """Check whether a running etcd can be migrated to Meteora in place.
 
-    The command reads a snapshot of each voter into TMPDIR, runs the checks of a swap on them, and changes nothing.
-    Given etcd's COMMAND after --, it also checks the flags, the ETCD_ variables and this host's files. It exits with
-    status 1 if it finds an obstacle.
+    This dry run downloads a snapshot of each voter to TMPDIR and runs the migration checks on the snapshots. If you
+    pass etcd's COMMAND after --, it also checks the flags, the ETCD_ variables and this host's files. The exit status
+    is 1 if it finds a blocker.
     """
-    from meteora.migrate.etcd_members import fetch_members  # noqa: PLC0415  takes long to load
-    from meteora.server.swap.forecast import Forecast, check_cluster  # noqa: PLC0415  likewise
-    from meteora.server.swap.host_forecast import check_host  # noqa: PLC0415  likewise
+    from meteora.migrate.etcd_members import fetch_members  # noqa: PLC0415  slow import
+    from meteora.server.swap.forecast import Forecast, check_cluster  # noqa: PLC0415  slow import
+    from meteora.server.swap.host_forecast import check_host  # noqa: PLC0415  slow import
 
     with ExitStack() as files:
         try:
@@ -76,7 +76,7 @@ async def check_etcd(client: "AsyncClient", command: tuple[str, ...]) -> int:
 
 
 def _check_flags(forecast: "Forecast", command: Sequence[str]) -> NodeConfig | None:
-    """Add the findings about etcd's command line and variables. Return the settings, if there are valid ones."""
+    """Add findings about etcd's flags and variables to `forecast`. Return the settings, if given and valid."""
     if not command:
         forecast.obstacles.extend(migration_blockers({}, os.environ))
         forecast.unseen.append("flags, files and free space: on each member's host, add -- and etcd's command line")

@@ -32,11 +32,11 @@ _COLUMNS = ("ID", "ROLE", "KV ADDRESS", "RAFT ADDRESS", "TERM", "APPLIED", "COMM
 )
 @with_client
 def status(client: "Client", output_format: str) -> int:
-    """Show the members, and the progress of each.
+    """Show the members and their replication progress.
 
-    Each member's line has the answer of that node. If a node does not answer, the others say whether it is down, or
-    only not reachable from here. The exit status is 3 if no node answers, no leader is known, or the endpoints belong
-    to different clusters.
+    Each row shows the status reported by that member. If a node does not respond, its peers report whether it is down
+    or just unreachable from this host. The exit status is 3 if no node responds, no leader is known, or the endpoints
+    belong to different clusters.
     """
     cluster = client.status()
     write_lines(json.dumps(as_json(cluster), indent=2) if output_format == "json" else as_table(cluster))
@@ -54,7 +54,7 @@ def status(client: "Client", output_format: str) -> int:
 def leave(client: "Client", node_id: int, force: bool) -> int:
     """Remove a node from its cluster.
 
-    The node may be down. To remove a node when it is stopped, see `meteora start --enable-auto-leaving`.
+    The node may be down. To remove a node automatically on shutdown, see `meteora start --enable-auto-leaving`.
     """
     if not client.leave(node_id, force=force):
         raise click.ClickException(f"node {node_id} is not a member of the cluster")
@@ -67,9 +67,9 @@ def leave(client: "Client", node_id: int, force: bool) -> int:
 @click.argument("raft_address", type=TEXT)
 @with_client
 def add_member(client: "Client", node_id: int, raft_address: str) -> int:
-    """Announce a node at RAFT_ADDRESS, so that it may join.
+    """Register a node at RAFT_ADDRESS so that it can join.
 
-    This is necessary only if auth is enabled and peers have no certificates. Then start the node with
+    This is required if authentication is enabled and peers have no certificates. Afterwards, start the node with
     --peer-raft-address.
     """
     client.add_member(node_id, raft_address)
@@ -83,10 +83,10 @@ def add_member(client: "Client", node_id: int, raft_address: str) -> int:
 )
 @with_client
 def transfer(client: "Client", node_id: int) -> int:
-    """Make another node the leader.
+    """Transfer leadership to another node.
 
-    Prints OK when it leads. The node must be a voter that the leader can reach. Writes wait until it leads, usually
-    some milliseconds.
+    Prints OK once that node is the leader. The node must be a voter that the current leader can reach. Writes pause
+    during the transfer, usually for a few milliseconds.
     """
     client.transfer(node_id)
     write_line("OK")
@@ -94,7 +94,7 @@ def transfer(client: "Client", node_id: int) -> int:
 
 
 def as_table(cluster: "ClusterStatus") -> str:
-    """Return the status as a table for people."""
+    """Format the status as a human-readable table."""
     rows = [_COLUMNS, *(_row(member, cluster.leader_id) for member in cluster.members)]
     if any(member.name for member in cluster.members):
         names = ("NAME", *(member.name or "-" for member in cluster.members))
@@ -140,7 +140,7 @@ def _row(member: "MemberStatus", leader_id: int | None) -> tuple[str, ...]:
 
 
 def as_json(cluster: "ClusterStatus") -> dict[str, Any]:
-    """Return the status for programs. It always has all fields; those of an unreachable node are null."""
+    """Return the status as a JSON object. All fields are always present; unknown values are null."""
     return {
         "cluster_id": cluster.cluster_id,
         "leader_id": cluster.leader_id,

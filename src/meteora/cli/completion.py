@@ -1,4 +1,4 @@
-"""The command that sets up completion in shells."""
+"""The command that sets up shell completion."""
 
 import click
 from click.shell_completion import get_completion_class
@@ -7,7 +7,7 @@ from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
 
 _COMPLETE_VARIABLE = "_METEORA_COMPLETE"
-"""The variable by which a shell asks click for completions. Click derives it from the program's name."""
+"""Environment variable that a shell sets to request completions. Click derives it from the program name."""
 
 
 @click.command(
@@ -20,7 +20,7 @@ _COMPLETE_VARIABLE = "_METEORA_COMPLETE"
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 @click.pass_context
 def completion(context: click.Context, shell: str) -> int:
-    """Print a script that makes SHELL complete commands, options and their values."""
+    """Print the tab completion script for SHELL."""
     complete = get_completion_class(shell)
     if complete is None:
         raise click.UsageError(f"click does not support {shell}", context)

@@ -1,6 +1,6 @@
-"""A node's settings in a TOML file: `raft-port = 7001`, by the long names of the options, without tables.
+"""A node's TOML configuration file. Keys are long option names (`raft-port = 7001`), and there are no tables.
 
-All errors are reported, each with its file and line. Types are those of TOML: a port is not a string.
+Every invalid setting is reported with its file and line. TOML types are enforced, so a port can't be a string.
 """
 
 import re
@@ -43,7 +43,7 @@ _TYPE_WORDS: Final = {
 }
 
 MAX_FILE_BYTES: Final = 64 * 1024
-"""Limit of a settings file. A longer one is something else, such as a device or a log."""
+"""Maximum size of a configuration file. Anything larger is probably a device or a log."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,11 +60,11 @@ class ConfigFile:
 
     path: Path
     values: Mapping[str, FileValue]
-    """Values by the fields of `NodeConfig`."""
+    """Values keyed by `NodeConfig` field name."""
     problems: tuple[str, ...]
-    """Errors in the file, a sentence each, from top to bottom."""
+    """Error messages, in line order."""
     refused: tuple[str, ...]
-    """Keys that are unknown, or have wrong values."""
+    """Keys that are unknown or have invalid values."""
 
 
 def read_config_file(path: Path) -> ConfigFile:
@@ -78,7 +78,7 @@ def read_config_file(path: Path) -> ConfigFile:
     except tomllib.TOMLDecodeError as error:
         raise ConfigurationError(_syntax_error(path, text, str(error))) from None
     except (ValueError, RecursionError) as error:
-        # Numbers of thousands of digits and deeply nested arrays raise no `TOMLDecodeError`.
+        # Huge numbers and deeply nested arrays raise these errors instead of `TOMLDecodeError`.
         raise ConfigurationError(f"{path} can't be read: {error}") from None
     lines = {key: _line_of(key, text) for key in keys}
     values: dict[str, FileValue] = {}
@@ -95,13 +95,13 @@ def read_config_file(path: Path) -> ConfigFile:
 
 
 def nearest(name: str, names: Mapping[str, object] | set[str]) -> str:
-    """Return `: did you mean "x"?` if one of `names` is similar to `name`, else nothing."""
+    """Return `: did you mean "x"?` if one of `names` is similar to `name`, otherwise an empty string."""
     found = get_close_matches(name, names, n=1)
     return f': did you mean "{found[0]}"?' if found else ""
 
 
 def _syntax_error(path: Path, text: str, message: str) -> str:
-    """Return the message with the line. Before Python 3.14, tomllib gives the line only in its message."""
+    """Format a syntax error with its line number. Before Python 3.14, tomllib has the line only in its message."""
     place = re.search(r" \(at (?:line (\d+), column \d+|end of document)\)$", message)
     line = place[1] if place and place[1] else text.rstrip("\n").count("\n") + 1
     reason = message[: place.start()] if place else message
@@ -109,7 +109,7 @@ def _syntax_error(path: Path, text: str, message: str) -> str:
 
 
 def _line_of(key: str, text: str) -> int:
-    """Return the number of the first line that begins with a key or a table's name; 1 if escapes hide it."""
+    """Return the first line number that defines a key or table, or 1 if its name is written with escapes."""
     found = re.search(rf"""^[ \t]*\[*[ \t]*["']?{re.escape(key)}["']?[ \t]*[=.\]]""", text, re.MULTILINE)
     return 1 if found is None else text.count("\n", 0, found.start()) + 1
 
@@ -119,7 +119,7 @@ def _setting(key: str, value: object) -> Setting:
         return _BY_KEY[key]
     if isinstance(value, dict) or (isinstance(value, list) and value and isinstance(value[0], dict)):
         raise ConfigurationError(f'there is no table "{key}": put the settings above all tables')
-    # Accept the form of the variables in the environment, for the suggestion.
+    # Normalize names written like environment variables, to find a suggestion.
     plain = key.lower().replace("_", "-").removeprefix("meteora-")
     raise ConfigurationError(f'there is no setting "{key}"{nearest(plain, _BY_KEY)}')
 

@@ -35,10 +35,10 @@ def config() -> None:
 @with_config_option
 @click.pass_context
 def check(context: click.Context) -> int:
-    """Find all errors in a configuration: in the file, and in the environment.
+    """Check the configuration file and environment variables for errors.
 
-    This command starts nothing, and checks neither disk nor network. The exit status is 2 if `meteora start` would
-    reject the configuration. Unknown variables cause only a warning: they may be another program's.
+    The command does not start a node or check the disk or network. The exit status is 2 if `meteora start` would reject
+    the configuration. Unknown variables only cause a warning, because they may belong to another program.
     """
     for warning in warnings_of(os.environ):
         warn(warning)
@@ -70,20 +70,20 @@ def check(context: click.Context) -> int:
 def show(context: click.Context, /, form: str, **_options: Any) -> int:
     """Print the settings that `meteora start` would use, and the source of each.
 
-    It takes the options of `meteora start`.
+    Accepts the same options as `meteora start`.
     """
     click.echo(_FORMATS[form](context, node_config(context)))
     return SUCCESS
 
 
 def _problems(context: click.Context) -> list[str]:
-    """Return the errors for which `start` would reject the configuration, with the file of `context`."""
+    """Return the configuration errors that `start` would report, given the file loaded in `context`."""
     file = config_file(context)
     problems = list(file.problems if file else ())
     started = click.Context(start, parent=context, info_name="start", default_map=context.default_map)
     for option in start.params:
         if option.is_eager:
-            # `context` has read the file of --config and METEORA_CONFIG already.
+            # `context` has already read the file given by --config or METEORA_CONFIG.
             continue
         try:
             option.handle_parse_result(started, {}, [])
@@ -95,7 +95,7 @@ def _problems(context: click.Context) -> list[str]:
     return problems + [
         placed(started, problem)
         for problem in problems_of(NodeConfig(**values))
-        # The default replaces a rejected value, and may not fit the other settings.
+        # A rejected value falls back to its default, which may cause spurious conflicts with other settings.
         if not any(re.search(rf"--{key}(?![\w-])", problem) for key in refused)
     ]
 
@@ -127,7 +127,7 @@ def _as_json(context: click.Context, config: NodeConfig) -> str:
 
 
 def _as_toml(context: click.Context, config: NodeConfig) -> str:
-    """Return a file for --config that leads to the same settings."""
+    """Return the settings as a TOML file for --config."""
     return "\n".join(_toml_line(setting, _value(config, setting), origin(context, setting)) for setting in SETTINGS)
 
 

@@ -1,4 +1,4 @@
-"""The options of all commands that connect to a cluster, and the client that they are for."""
+"""Connection options shared by the client commands, and decorators that create a client from them."""
 
 import asyncio
 import functools
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 Arguments = ParamSpec("Arguments")
 
 _CLIENT_SETTINGS: Final = ("endpoints", "prefer", "timeout_seconds", "username", "password")
-"""Options that are arguments of the client."""
+"""Options passed to the client's constructor."""
 
 _TLS_OPTIONS: Final = ("ca_file", "cert_file", "key_file", "server_name")
 """Options that form a `TlsConfig`."""
@@ -44,7 +44,7 @@ def _tls_option(name: str, parameter: str, meaning: str) -> Callable[[Callable[.
 
 
 def with_client(command: "Callable[Concatenate[Client, Arguments], int]") -> Callable[..., int]:
-    """Give `command` the options that name a cluster, and a client of it as its first argument."""
+    """Add the connection options to `command`, and pass it a client as its first argument."""
     return _of_cluster(_connected(command))
 
 
@@ -52,7 +52,7 @@ def _connected(command: "Callable[Concatenate[Client, Arguments], int]") -> Call
     @functools.wraps(command)
     def connected(*arguments: Any, **options: Any) -> int:
         with without_collection():
-            from meteora.client import Client  # noqa: PLC0415  takes longer to load than all other modules
+            from meteora.client import Client  # noqa: PLC0415  slow import
 
         with Client(**_client_settings(options)) as client:
             return command(client, *arguments, **options)
@@ -61,7 +61,7 @@ def _connected(command: "Callable[Concatenate[Client, Arguments], int]") -> Call
 
 
 def with_anonymous_client(command: "Callable[Concatenate[Client, Arguments], int]") -> Callable[..., int]:
-    """Do as `with_client` for a command that needs no user, and ask for no password."""
+    """Decorate `command` like `with_client`, but do not log in or prompt for a password."""
 
     @with_options_of_client
     @functools.wraps(command)
@@ -74,13 +74,13 @@ def with_anonymous_client(command: "Callable[Concatenate[Client, Arguments], int
 def with_async_client(
     command: "Callable[Concatenate[AsyncClient, Arguments], Coroutine[Any, Any, int]]",
 ) -> Callable[..., int]:
-    """Do as `with_client` for a command that sends many requests at a time."""
+    """Decorate a coroutine function like `with_client`, passing it an `AsyncClient`."""
 
     @_of_cluster
     @functools.wraps(command)
     def connected(*arguments: Any, **options: Any) -> int:
         with without_collection():
-            from meteora.client import AsyncClient  # noqa: PLC0415  likewise
+            from meteora.client import AsyncClient  # noqa: PLC0415  slow import
 
         settings = _client_settings(options)
 
@@ -95,7 +95,7 @@ def with_async_client(
 
 def _client_settings(options: dict[str, Any]) -> dict[str, Any]:
     """Remove the client's arguments from the options of a command, and return them."""
-    from meteora.client import TlsConfig  # noqa: PLC0415  likewise
+    from meteora.client import TlsConfig  # noqa: PLC0415  slow import
 
     tls = TlsConfig(**{name: options.pop(name) for name in _TLS_OPTIONS})
     settings = {name: options.pop(name) for name in _CLIENT_SETTINGS}
@@ -103,13 +103,13 @@ def _client_settings(options: dict[str, Any]) -> dict[str, Any]:
 
 
 def _of_cluster(command: Callable[..., int]) -> Callable[..., int]:
-    """Give `command` the options that name a cluster, and the password of the user."""
+    """Add the connection options to `command`, and resolve the user's password before calling it."""
 
     @with_options_of_client
     @functools.wraps(command)
     def with_password(username: str | None, password_file: Path | None, **options: Any) -> int:
         if username is not None and ":" in username:
-            # etcdctl takes name:password. The error must not repeat the password, because a log may keep it.
+            # etcdctl accepts name:password. The error must not echo the password, because it may be logged.
             raise click.UsageError(_NAME_ALONE)
         password = None
         if username is not None:
@@ -120,11 +120,11 @@ def _of_cluster(command: Callable[..., int]) -> Callable[..., int]:
 
 
 def _accepted(passwords: Sequence[str], options: dict[str, Any]) -> str:
-    """Return the only password, or the first one that a node accepts; the first one if none is."""
+    """Return the first candidate password that a node accepts, or else the first. A sole candidate is not tested."""
     if len(passwords) == 1:
         return passwords[0]
     with without_collection():
-        from meteora.client import Client  # noqa: PLC0415  likewise
+        from meteora.client import Client  # noqa: PLC0415  slow import
     from meteora.errors import PermissionDenied, Unauthenticated  # noqa: PLC0415
 
     for password in passwords:
@@ -140,7 +140,7 @@ def _accepted(passwords: Sequence[str], options: dict[str, Any]) -> str:
 
 
 def with_options_of_client(command: Callable[..., int]) -> Callable[..., int]:
-    """Give `command` the options of `with_client` unchanged, so that it can decide whether to connect."""
+    """Add the connection options to `command` without connecting, so that it can decide whether to connect."""
     address = click.option(
         "-a",
         "--address",

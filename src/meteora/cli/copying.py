@@ -1,4 +1,4 @@
-"""Copies between an etcd and a Meteora cluster, for the commands `import` and `export`."""
+"""Live copying between etcd and Meteora, for the `import` and `export` commands."""
 
 import asyncio
 import functools
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class Etcd(NamedTuple):
-    """An etcd cluster, as the options of a command name it."""
+    """Connection options for an etcd cluster."""
 
     endpoints: str
     ca_file: Path | None
@@ -32,8 +32,8 @@ class Etcd(NamedTuple):
     password_file: Path | None
 
     def open(self) -> "EtcdStore":
-        """Return the etcd as a store. Raise `ConfigurationError`."""
-        from meteora.client import AsyncClient, TlsConfig  # noqa: PLC0415  loaded for the client of the command already
+        """Return an `EtcdStore` for this cluster. Raise `ConfigurationError` for invalid options."""
+        from meteora.client import AsyncClient, TlsConfig  # noqa: PLC0415  slow import
         from meteora.migrate.copying import store_of  # noqa: PLC0415
 
         tls = TlsConfig(ca_file=self.ca_file, cert_file=self.cert_file, key_file=self.key_file)
@@ -43,9 +43,9 @@ class Etcd(NamedTuple):
 
 
 def with_etcd(option: str, meaning: str) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Give a command the options for an etcd, and pass them as `etcd`, or None without `option`.
+    """Add etcd connection options to a command, and pass them as `etcd` (None if `option` is not given).
 
-    `option` has its endpoints; others have its certificates and user.
+    `option` is the flag for the endpoints, and `meaning` is its help text. The --etcd-* flags configure TLS and login.
     """
 
     def decorate(command: Callable[..., Any]) -> Callable[..., Any]:
@@ -54,7 +54,7 @@ def with_etcd(option: str, meaning: str) -> Callable[[Callable[..., Any]], Calla
             etcd = Etcd(**{name: options.pop(f"etcd_{name}") for name in Etcd._fields})
             source = click.get_current_context().get_parameter_source("etcd_endpoints")
             if not etcd.endpoints and source is click.core.ParameterSource.COMMANDLINE:
-                # It comes from an unset variable of a script, which must not take success for a copy.
+                # Probably an unset variable in a script, which would mistake success for a completed copy.
                 raise click.UsageError(f"{option} is empty: specify etcd's HOST:PORT")
             try:
                 return command(*arguments, etcd=etcd if etcd.endpoints else None, **options)
@@ -84,18 +84,18 @@ def with_etcd(option: str, meaning: str) -> Callable[[Callable[..., Any]], Calla
 
 
 async def copy_from(etcd: Etcd, client: "AsyncClient") -> int:
-    """Make the cluster of a client a copy of an etcd, until a signal comes."""
+    """Mirror etcd into the client's cluster until SIGINT or SIGTERM."""
     from meteora.migrate.copying import store_of  # noqa: PLC0415
-    from meteora.migrate.targets import MeteoraTarget  # noqa: PLC0415  likewise
+    from meteora.migrate.targets import MeteoraTarget  # noqa: PLC0415  slow import
 
     cluster = store_of(client, warn)
     return await _copy(etcd.open(), cluster, MeteoraTarget(cluster))
 
 
 async def copy_to(etcd: Etcd, client: "Client") -> int:
-    """Make an etcd a copy of the cluster of a client, until a signal comes."""
+    """Mirror the client's cluster into an empty etcd until SIGINT or SIGTERM."""
     from meteora.migrate.copying import store_of  # noqa: PLC0415
-    from meteora.migrate.targets import EtcdTarget  # noqa: PLC0415  likewise
+    from meteora.migrate.targets import EtcdTarget  # noqa: PLC0415  slow import
 
     store = etcd.open()
     target = EtcdTarget(store)
@@ -104,7 +104,7 @@ async def copy_to(etcd: Etcd, client: "Client") -> int:
 
 
 async def _copy(source: "EtcdStore", target_store: "EtcdStore", target: Any) -> int:
-    from meteora.migrate.copying import Copier  # noqa: PLC0415  likewise
+    from meteora.migrate.copying import Copier  # noqa: PLC0415  slow import
 
     stopped, loop = asyncio.Event(), asyncio.get_running_loop()
     for number in (signal.SIGINT, signal.SIGTERM):
@@ -124,7 +124,7 @@ async def _copy(source: "EtcdStore", target_store: "EtcdStore", target: Any) -> 
 
 def _stop(stopped: asyncio.Event) -> None:
     if stopped.is_set():
-        # A second signal ends the command without waiting for the rest.
+        # A second signal aborts the command immediately.
         warn("the copy was not compared with its source, and may not be complete")
         raise KeyboardInterrupt
     stopped.set()

@@ -1,4 +1,4 @@
-"""The commands for the data of a stopped node."""
+"""The commands that operate on a stopped node's data directory."""
 
 import math
 from collections.abc import Callable, Iterator
@@ -38,8 +38,8 @@ with_bump_revision: Final[Callable[[Callable[..., Any]], Callable[..., Any]]] = 
 
 
 def write_first_revision(revision: int, **more_json: str) -> None:
-    """Print where a new history begins, and warn if Lua rounds it, or the clock can't put the next one above it."""
-    from meteora.offline.recover import is_long, seconds_ahead  # noqa: PLC0415  takes long to load
+    """Print the new cluster's first revision. Warn if Lua clients would round it or it is ahead of the clock."""
+    from meteora.offline.recover import is_long, seconds_ahead  # noqa: PLC0415  slow import
 
     write_result(f"Revisions continue from {revision}.", first_revision=revision, **more_json)
     if is_long(revision):
@@ -59,13 +59,13 @@ def write_first_revision(revision: int, **more_json: str) -> None:
 @_of_data_directory
 @with_output_format
 def verify(data_directory: Path) -> int:
-    """Read all data that a stopped node has on disk, and report damage.
+    """Check all data of a stopped node for corruption.
 
-    Prints one line for each damage, with its file, index or key, and then a summary. The exit status is 0 if all data
-    is readable and correct, and 1 if anything is damaged. Changes nothing.
+    Prints one line per problem, with its file, index or key, followed by a summary. The exit status is 0 if all data is
+    readable and valid, and 1 if any is corrupt. The data is not modified.
     """
-    from meteora.offline.verify import verify as read_all  # noqa: PLC0415  likewise
-    from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
+    from meteora.offline.verify import verify as read_all  # noqa: PLC0415  slow import
+    from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  slow import
 
     raise_limit()
     read = read_all(data_directory, lambda damage: write_result(damage, damage=damage))
@@ -86,18 +86,18 @@ def verify(data_directory: Path) -> int:
 @click.option("--yes", "is_agreed", is_flag=True, help="Skip the confirmation prompt.")
 @with_output_format
 def recover(force_new_cluster: bool, data_directory: Path, bump_revision: int | None, is_agreed: bool) -> int:  # noqa: ARG001  required only as a confirmation
-    """Make a new cluster of one stopped node, when a majority of its cluster is lost for good.
+    """Create a new cluster from one stopped node after permanent quorum loss.
 
-    Entries that only the lost members had are lost. The command first prints the changes and the possible losses, and
-    asks. Stop all remaining nodes, run it on each, and answer no. Choose the node whose last entry has the highest
-    term; if several have that term, the one whose log ends last. Copy its directory, run the command there again, and
-    answer yes: on exactly one node.
+    Entries stored only on other members are lost. The command prints the planned changes and possible data loss, then
+    asks for confirmation. Stop all remaining nodes, run it on each, and answer no. Choose the node whose last entry has
+    the highest term, breaking ties by the highest index. Copy its data directory, run the command there again, and
+    answer yes. Do this on exactly one node.
 
-    If old copies have elected a leader, two histories exist, and either can have the highest term. Then first choose
-    the history with the writes that you need, and compare only its nodes.
+    If nodes started from old copies of their data have elected a leader, two histories exist, and either can have the
+    highest term. In that case, first choose the history with the writes that you need, and compare only its nodes.
     """
-    from meteora.offline.recover import opened  # noqa: PLC0415  likewise
-    from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
+    from meteora.offline.recover import opened  # noqa: PLC0415  slow import
+    from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  slow import
 
     raise_limit()
     with opened(data_directory, bump_revision) as new_cluster:
@@ -122,14 +122,14 @@ def recover(force_new_cluster: bool, data_directory: Path, bump_revision: int | 
 @click.command(epilog=examples("meteora downgrade -d /tmp/meteora/2/data"))
 @_of_data_directory
 def downgrade(data_directory: Path) -> int:
-    """Prepare a stopped node's directory for a rollback.
+    """Prepare a stopped node's data directory for an older release.
 
-    The data of `meteora etcd` moves out of member/store, to where releases 0.5.0 and 0.6.0 expect it. If the feature
-    level still allows release 0.2.0, the log goes back to its format. Nothing is lost, and the next start with this
-    release converts the directory again. A directory of `meteora start` needs this only for release 0.2.0.
+    Data written by `meteora etcd` moves from member/store to where releases 0.5.0 and 0.6.0 expect it. If the feature
+    level still allows release 0.2.0, the log is converted to that release's format. No data is lost, and starting the
+    current release converts the directory back. With `meteora start`, this is needed only for release 0.2.0.
     """
-    from meteora.offline.downgrade import downgrade as convert  # noqa: PLC0415  likewise
-    from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
+    from meteora.offline.downgrade import downgrade as convert  # noqa: PLC0415  slow import
+    from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  slow import
 
     raise_limit()
     if convert(data_directory):
@@ -152,7 +152,7 @@ def _agrees() -> bool:
 
 
 def _warnings(prospect: "Prospect", data_directory: Path) -> Iterator[str]:
-    """Yield the facts to know before the change."""
+    """Yield the lines to print before asking for confirmation."""
     node_id, commit_index, last_index = prospect.node_id, prospect.commit_index, prospect.last_index
     if prospect.was_begun:
         yield (

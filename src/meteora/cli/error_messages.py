@@ -1,6 +1,6 @@
-"""Messages of errors, with the option or variable that they are about.
+"""Helpers that add the relevant option or environment variable to error messages.
 
-Click names the option of a wrong value, and the client knows no command line at all.
+Click blames the option even if the value came from a variable, and the client library is unaware of options.
 """
 
 import sys
@@ -23,11 +23,11 @@ def words_of(error: click.UsageError) -> str:
 
 
 def with_options(message: str) -> str:
-    """Return the message of an error, with an option behind each phrase that has one, and the last resort."""
+    """Add the relevant option after each known phrase in a client error, and recovery advice for quorum loss."""
     if "meteora.client" not in sys.modules:
         return message
-    from meteora.client.core.retry import MAJORITY_RUNS  # noqa: PLC0415  only a loaded client can have raised its errors
-    from meteora.client.net import reasons  # noqa: PLC0415  likewise
+    from meteora.client.core.retry import MAJORITY_RUNS  # noqa: PLC0415  only needed if the client is loaded
+    from meteora.client.net import reasons  # noqa: PLC0415  slow import
 
     options = {
         reasons.CA_TO_TRUST: "--cacert",

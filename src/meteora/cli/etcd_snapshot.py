@@ -1,4 +1,4 @@
-"""The command that takes the data back to etcd."""
+"""The command that writes a snapshot for a rollback to etcd."""
 
 import os
 from collections.abc import Iterable, Iterator, Sequence
@@ -65,17 +65,17 @@ _RULE: Final = (
 def etcd_snapshot(
     file: Path | None, directories: tuple[Path, ...], backup: Path | None, is_salvage: bool, is_quiet: bool
 ) -> int:
-    """Write a snapshot for `etcdutl snapshot restore` into FILE, from a stopped member or from a backup.
+    """Write a snapshot for `etcdutl snapshot restore` to FILE, from a stopped member or a backup.
 
-    The snapshot has keys with their revisions and history, leases, users and roles. Without FILE, the command only
-    tells which member to take. It changes nothing in a member's directory, and writes FILE as `meteora backup` does.
-    It then prints the command that restores FILE on each member.
+    The snapshot contains keys with their revisions and history, leases, users and roles. Without FILE, the command only
+    reports which member to use. It does not modify the data directory, and writes FILE atomically like `meteora
+    backup`. It then prints the command that restores FILE on each member.
     """
     if bool(directories) == (backup is not None):
         raise click.UsageError("specify exactly one of -d and --from-backup")
     if is_salvage and backup is not None:
         raise click.UsageError("--salvage reads a data directory: specify it with -d")
-    from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  takes long to load
+    from meteora.server.process.file_handles import raise_limit  # noqa: PLC0415  slow import
 
     raise_limit()
     if backup is None:
@@ -100,8 +100,8 @@ def _in_commands(file: Path) -> str:
 
 
 def _from_backup(backup: Path, file: Path | None, is_quiet: bool) -> None:
-    from meteora.offline.to_etcd import convert_backup, copy_snapshot  # noqa: PLC0415  takes long to load
-    from meteora.offline.way_back import general_steps  # noqa: PLC0415  likewise
+    from meteora.offline.to_etcd import convert_backup, copy_snapshot  # noqa: PLC0415  slow import
+    from meteora.offline.way_back import general_steps  # noqa: PLC0415  slow import
 
     if file is None:
         raise click.UsageError("specify the FILE to write")
@@ -113,10 +113,10 @@ def _from_backup(backup: Path, file: Path | None, is_quiet: bool) -> None:
 
 
 def _from_members(directories: Sequence[Path], file: Path | None, is_salvage: bool, is_quiet: bool) -> None:
-    from meteora.offline.salvaged_member import salvaged_member  # noqa: PLC0415  takes long to load
-    from meteora.offline.stopped_member import stopped_member  # noqa: PLC0415  likewise
-    from meteora.offline.to_etcd import convert_member  # noqa: PLC0415  likewise
-    from meteora.offline.way_back import restore_steps  # noqa: PLC0415  likewise
+    from meteora.offline.salvaged_member import salvaged_member  # noqa: PLC0415  slow import
+    from meteora.offline.stopped_member import stopped_member  # noqa: PLC0415  slow import
+    from meteora.offline.to_etcd import convert_member  # noqa: PLC0415  slow import
+    from meteora.offline.way_back import restore_steps  # noqa: PLC0415  slow import
 
     with ExitStack() as parts:
         members = [
@@ -167,7 +167,7 @@ def _name(member: "StoppedMember") -> str:
 
 @contextmanager
 def _target(file: Path, is_quiet: bool) -> Iterator["Target"]:
-    from meteora.offline.to_etcd import Target  # noqa: PLC0415  takes long to load
+    from meteora.offline.to_etcd import Target  # noqa: PLC0415  slow import
 
     if str(file) == "-":
         yield Target(write_output, lambda _done, _all: None, None)
@@ -180,7 +180,7 @@ def _target(file: Path, is_quiet: bool) -> Iterator["Target"]:
 
 
 def _say(line: str, file: Path | None, **fields: Any) -> None:
-    """Write a line or a result to stdout, but to stderr if the snapshot goes to stdout."""
+    """Print a line or a result. Use stderr if the snapshot is being written to stdout."""
     if str(file) == "-":
         click.echo(printable(line), err=True)
     elif fields:

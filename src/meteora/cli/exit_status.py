@@ -17,7 +17,7 @@ BROKEN_PIPE: Final = 141
 
 
 def exit_status_of(error: MeteoraError) -> int:
-    """Return the exit status of a command that ended with `error`."""
+    """Return the exit status for a command that failed with `error`."""
     if isinstance(error, ConfigurationError):
         return USAGE
     if isinstance(error, NotApplied | OutcomeUnknown | Overloaded):

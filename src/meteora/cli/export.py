@@ -1,4 +1,4 @@
-"""The commands that write keys and values as lines of JSON, and read such lines."""
+"""The commands that export and import keys and values as JSON Lines."""
 
 import asyncio
 import os
@@ -30,14 +30,14 @@ if TYPE_CHECKING:
     from meteora.client import AsyncClient, Client
 
 OUTPUT_BYTES: Final = 64 * 1024
-"""Bytes that are written at once."""
+"""Output buffer size in bytes."""
 
 BATCH_LINES: Final = 1_000
-"""Lines of an import that are put at once. A node accepts about as many in one message."""
+"""Maximum lines per import batch. A node accepts about this many puts in one message."""
 
 MAX_BATCHES: Final = 2
 MAX_BYTES: Final = 4 << 20
-"""Limits of the batches in progress. One batch may exceed `MAX_BYTES`, because one line may."""
+"""Limits on in-flight batches. A single batch may exceed `MAX_BYTES`, because a single line can."""
 
 _file = click.argument(
     "file", default="-", type=click.Path(path_type=Path, dir_okay=False, allow_dash=True), callback=dash_for_stdout
@@ -71,11 +71,12 @@ _file = click.argument(
 def export(
     *, file: Path, prefix: str, revision: int | None, backup: Path | None, archive: str | None, **options: Any
 ) -> int:
-    """Write keys and values to FILE, or stdout, as lines of JSON: in their order, as they are at one instant.
+    """Export keys and values to FILE or stdout as JSON Lines.
 
-    Each line is an object with key and value, or key_base64 and value_base64 where the bytes are not UTF-8. The command
-    writes FILE as `meteora backup` does. An import makes every key permanent, so the command warns of keys with a
-    lease. An export of the past, a backup or an archive always leaves those out.
+    The export is a consistent snapshot, sorted by key. Each line is an object with key and value, or key_base64 and
+    value_base64 for bytes that are not UTF-8. FILE is written atomically, as by `meteora backup`. An import makes every
+    key permanent, so the command warns about keys attached to a lease. Exports from a past revision, a backup or an
+    archive always skip such keys.
     """
     if archive is not None:
         if backup is not None or options["etcd"] is not None:
@@ -88,7 +89,7 @@ def export(
         raise click.UsageError("--from-backup does not connect to a cluster: leave out --at and --to-etcd")
     if str(file) != "-" and file.exists() and backup.exists() and file.samefile(backup):
         raise click.UsageError("FILE would replace the backup: choose another one")
-    from meteora.offline.export import export_backup  # noqa: PLC0415  takes long to load
+    from meteora.offline.export import export_backup  # noqa: PLC0415  slow import
 
     with opened_backup(backup) as (source, _):
         pairs = export_backup(
@@ -183,10 +184,10 @@ def _write_pairs(file: Path, pairs: Iterable[tuple[bytes, bytes]], prefix: str) 
 @with_output_format
 @with_async_client
 async def import_(client: "AsyncClient", file: Path, is_quiet: bool, etcd: Etcd | None) -> int:
-    """Put the keys and values in FILE, or stdin: lines as `meteora export` writes them.
+    """Import keys and values from FILE or stdin, in the format of `meteora export`.
 
-    Other keys stay as they are. After an interruption, you can run the command again. It prints the number of lines
-    that it has put.
+    Other keys are not affected. If the import is interrupted, you can run it again. Prints the number of imported
+    lines.
     """
     if etcd is not None:
         if str(file) != "-":
@@ -221,7 +222,7 @@ def _opened(file: Path, parts: ExitStack) -> tuple[BinaryIO, int]:
 
 
 class _Batch(NamedTuple):
-    """Puts in progress."""
+    """An in-flight batch of puts."""
 
     keys: Set[bytes]
     lines: int
@@ -230,9 +231,9 @@ class _Batch(NamedTuple):
 
 
 class Puts:
-    """The puts of an import, in a few batches at a time, so that the cluster is never idle.
+    """The write pipeline of an import. It keeps several batches in flight so that the cluster stays busy.
 
-    Lines with the same key are put in their order.
+    Lines with the same key take effect in file order.
     """
 
     def __init__(self, client: "AsyncClient") -> None:
@@ -243,10 +244,10 @@ class Puts:
         self._next_number = 1
         self._has_asked = False
         self.done_lines = 0
-        """Lines that were put."""
+        """Number of lines imported so far."""
 
     async def begin(self, lines: Sequence[bytes]) -> None:
-        """Put the pairs in the next lines. Raise the error of earlier lines, too."""
+        """Start importing the next batch of lines. May also raise an error from an earlier batch."""
         first_number = self._next_number
         self._next_number += len(lines)
         try:
@@ -258,7 +259,7 @@ class Puts:
         size_bytes = sum(map(len, lines))
         self._allow_for(size_bytes + sum(batch.size_bytes for batch in self._in_progress))
         if pairs and not self._has_asked:
-            # One put finds a node that answers. Otherwise each of the others would search for one by itself.
+            # Send one put first to find a responsive node. Otherwise every put would search separately.
             self._has_asked = True
             first_key = next(iter(pairs))
             await self._put({first_key: pairs.pop(first_key)})
@@ -268,8 +269,8 @@ class Puts:
         self._in_progress.append(_Batch(pairs.keys(), sum(map(bool, map(bytes.strip, lines))), size_bytes, task))
 
     def _allow_for(self, size_bytes: int) -> None:
-        """Add the time of a slow link to the user's timeout, because the command chooses how much it sends at once."""
-        # The timeout changes rarely, because only puts with the same one share a message.
+        """Extend the user's timeout by the transfer time on a slow link, since the user can't set the batch size."""
+        # Change the timeout rarely, because only puts with equal timeouts share a message.
         seconds = self._timeout_seconds + int(transfer_seconds(size_bytes))
         self._calls.timeout_seconds = max(self._calls.timeout_seconds, seconds)
 
@@ -282,7 +283,7 @@ class Puts:
         )
 
     async def finish(self) -> None:
-        """Wait until all is put. Raise the error of the first batch that failed."""
+        """Wait for all batches to complete. Raise the error of the first failed batch."""
         while self._in_progress:
             await self._finish_first()
 
@@ -297,7 +298,7 @@ class Puts:
         self.done_lines += first.lines
 
     async def _put(self, pairs: Mapping[bytes, tuple[int, bytes]]) -> None:
-        """Put all of them at once. Raises the error of the first line that failed, which it names."""
+        """Put all pairs concurrently. Raise the first failed line's error, with the line number if a request failed."""
         puts = (self._client.put(key, value) for key, (_, value) in pairs.items())
         results = await asyncio.gather(*puts, return_exceptions=True)
         for (number, _), result in zip(pairs.values(), results, strict=True):
@@ -308,9 +309,9 @@ class Puts:
 
 
 def _decoded(lines: Sequence[bytes], first_number: int) -> dict[bytes, tuple[int, bytes]]:
-    """Return line and value by key. Of two lines with the same key, the later one counts.
+    """Return the line number and value for each key. If a key is repeated, the last line wins.
 
-    Raise `ValueError`, which names the line.
+    Raise `ValueError` with the line number if a line is malformed.
     """
     pairs = {}
     for number, line in enumerate(lines, first_number):

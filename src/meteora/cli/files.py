@@ -1,4 +1,4 @@
-"""Files that commands write: complete and durable, or not at all."""
+"""Atomic, durable output files for commands."""
 
 import os
 import secrets
@@ -13,7 +13,7 @@ from meteora.durable_files import PRIVATE_FILE, atomic_writer
 
 
 def dash_for_stdout(_context: click.Context, _parameter: click.Parameter, file: Path | None) -> Path | None:
-    """Return - for another name of stdout. `replaced` would follow that link to a file that the shell appends to."""
+    """Map aliases of stdout to -. Otherwise `replaced` would follow the link and replace the redirect target."""
     return Path("-") if str(file) in ("/dev/stdout", "/dev/fd/1", "/proc/self/fd/1") else file
 
 
@@ -26,7 +26,7 @@ def replaced(file: Path) -> Iterator[BinaryIO]:
     """
     if file.exists() and not file.is_file():
         raise click.ClickException(f"{file} is not a regular file: specify another path, or - for standard output")
-    # Replace the file that a link names, not the link.
+    # Replace the target of a symlink, not the link itself.
     place = Path(os.path.realpath(file))
     partial = place.with_name(f"{place.name}.{secrets.token_hex(6)}.partial")
     try:

@@ -1,8 +1,8 @@
-"""The layout of help texts: click wraps each paragraph unless a text forbids it."""
+"""Preformatted paragraphs for help texts, which click would otherwise rewrap."""
 
 
 def listing(title: str, *lines: str) -> str:
-    """Return a titled paragraph whose lines stay as they are."""
+    """Return a titled paragraph that click does not rewrap."""
     return "\n".join(["\b", f"{title}:", *(f"  {line}" for line in lines)])
 
 

@@ -1,4 +1,4 @@
-"""The commands that list the past of keys, and return to it."""
+"""The commands that list and undo past changes."""
 
 import os
 from collections import Counter
@@ -30,8 +30,8 @@ _WHY_SKIPPED: Final = {"leased": "has a lease, or had one", "changed": "modified
 
 
 def _archived_history(archive: str, *, key: str, is_prefix: bool, limit: int | None, **_: Any) -> int:
-    from meteora.archive.history import history_of  # noqa: PLC0415  takes long to load
-    from meteora.archive.location import location_of  # noqa: PLC0415  likewise
+    from meteora.archive.history import history_of  # noqa: PLC0415  slow import
+    from meteora.archive.location import location_of  # noqa: PLC0415  slow import
 
     name = os.fsencode(key)
     changes = history_of(location_of(archive), selecting(name, is_prefix=is_prefix), warn)
@@ -47,10 +47,10 @@ def _archived_history(archive: str, *, key: str, is_prefix: bool, limit: int | N
 @with_output_format
 @or_from_archive(_archived_history)
 def history(client: "Client", key: str, is_prefix: bool, limit: int | None) -> int:
-    """Print the changes of KEY that the cluster or an archive keeps, newest first.
+    """Print the retained changes to KEY, newest first.
 
-    A line has the approximate time, the revision, put or delete, the key and its value. The exit status is 1 if the
-    history has no change of KEY.
+    Each line shows the approximate time, the revision, put or delete, the key and its value. The exit status is 1 if
+    the history contains no changes to KEY.
     """
     name = os.fsencode(key)
     changes = client.history(None if is_prefix else name, prefix=name if is_prefix else None, limit=limit)
@@ -61,7 +61,7 @@ def history(client: "Client", key: str, is_prefix: bool, limit: int | None) -> i
 
 def _write_changes(changes: Iterable["PastChange"]) -> bool:
     """Print changes, and return whether there were any."""
-    from meteora.client.core.moments import time_text  # noqa: PLC0415  loaded for the changes already
+    from meteora.client.core.moments import time_text  # noqa: PLC0415  slow import
 
     is_found = False
     for change in changes:
@@ -114,11 +114,11 @@ def undo(
     is_agreed: bool,
     archive: str | None,
 ) -> int:
-    """Take back REVISION, or return a prefix to an earlier state. `meteora history` shows the revisions.
+    """Undo REVISION, or revert a prefix to an earlier state. `meteora history` shows the revisions.
 
-    The command prints the changes, and asks. It makes them as one new revision, which you can undo, too. If another
-    client has changed one of the keys, it names the key and changes nothing. It skips keys with leases. With
-    --key-by-key, each key is an undo of its own.
+    The command prints the changes and asks for confirmation. It applies them as one new revision, which you can also
+    undo. If another client has modified one of the keys, the command reports that key and changes nothing. Keys with
+    leases are skipped. With --key-by-key, each key is reverted separately.
     """
     if skip_changed and revision is None:
         raise click.UsageError("--skip-changed needs REVISION: --prefix and --to revert all newer changes")
@@ -158,14 +158,14 @@ def _warn_of_kubernetes(plan: "UndoPlan") -> None:
 
 
 def _undo_by_key(client: "Client", plan: "UndoPlan", archived: "ArchiveUndo | None") -> None:
-    from meteora.cli.undo_by_key import earlier_values, undo_by_key  # noqa: PLC0415  loads the client
+    from meteora.cli.undo_by_key import earlier_values, undo_by_key  # noqa: PLC0415  slow import
 
     values = archived.earlier_values() if archived else earlier_values(client, plan)
     write_line(f"Revision {plan.planned_at} has the state before this undo.")
     try:
         kept = undo_by_key(client, plan, values)
     except (RequestError, KeyboardInterrupt):
-        # A time such as "5m ago" would select another state at the next run.
+        # A relative time such as "5m ago" would select a different state on the next run.
         state = "" if plan.prefix is None else f" with --to {plan.to_revision}"
         warn(f"some keys may already be reverted: to revert the rest, run the command again{state}")
         raise
@@ -179,9 +179,9 @@ def _undo_by_key(client: "Client", plan: "UndoPlan", archived: "ArchiveUndo | No
 def _plan_by_archive(
     client: "Client", archive: str, prefix: bytes | None, moment: int | str | None
 ) -> tuple["UndoPlan", "ArchiveUndo"]:
-    """Return the plan for a prefix and a moment, or for a revision alone, and the undo that applies it."""
-    from meteora.archive.location import location_of  # noqa: PLC0415  takes long to load
-    from meteora.archive.undo import ArchiveUndo  # noqa: PLC0415  likewise
+    """Return the plan for a prefix and a point in time, or a single revision, and the `ArchiveUndo` to apply it."""
+    from meteora.archive.location import location_of  # noqa: PLC0415  slow import
+    from meteora.archive.undo import ArchiveUndo  # noqa: PLC0415  slow import
 
     undoing = ArchiveUndo(client, location_of(archive), warn)
     target = target_of(moment, None) if isinstance(moment, int) else target_of(None, moment)
@@ -202,7 +202,7 @@ def _summary(plan: "UndoPlan", counts: Counter[Any]) -> str:
 
 
 def _why_refused(plan: "UndoPlan") -> str:
-    from meteora.client import UndoConflict  # noqa: PLC0415  loaded for `client` already
+    from meteora.client import UndoConflict  # noqa: PLC0415  slow import
 
     conflict = UndoConflict([step.key for step in plan.steps if step.action == "changed"], plan.to_revision + 1)
     return (
@@ -212,7 +212,7 @@ def _why_refused(plan: "UndoPlan") -> str:
 
 
 def _agrees() -> bool:
-    standard_input()  # Rejects a closed one.
+    standard_input()  # Raises if stdin is closed.
     try:
         return click.confirm("Make these changes?", err=True)
     except click.Abort:

@@ -1,4 +1,4 @@
-"""The commands that show what fills the store, and who uses it."""
+"""The commands that show space usage and client activity."""
 
 import os
 import sys
@@ -42,7 +42,7 @@ def _separator(_context: click.Context, _parameter: click.Parameter, text: str) 
 
 
 def _with_rows(*, depth: int, limit: int) -> Callable[[Callable[..., int]], Callable[..., int]]:
-    """Return the options that say how keys form rows, with these defaults."""
+    """Return a decorator that adds the grouping and output options, with these defaults."""
 
     def number(name: str, default: int, meaning: str) -> Any:
         kind = click.IntRange(1, 1_000)
@@ -66,9 +66,10 @@ def _with_rows(*, depth: int, limit: int) -> Callable[[Callable[..., int]], Call
 @_with_rows(depth=1, limit=20)
 @with_client
 def du(client: "Client", /, prefix: str, **rows: Any) -> int:
-    """Show keys and bytes by prefix, the largest first.
+    """Show key counts and sizes by prefix, largest first.
 
-    SIZE is that of keys and values, HISTORY that of their changes since the last compaction, both before compression.
+    SIZE counts current keys and values, and HISTORY counts their changes since the last compaction. Both are
+    uncompressed sizes.
     """
     usage = client.usage(os.fsencode(prefix), **rows)
     if wants_json():
@@ -94,7 +95,7 @@ def du(client: "Client", /, prefix: str, **rows: Any) -> int:
 
 
 def _others(total: "PrefixUsage", rows: Sequence["PrefixUsage"]) -> list[int]:
-    """Return the numbers of the keys that are in no row."""
+    """Return the key count, size and history size not covered by any row."""
     return [whole - sum(shown) for whole, *shown in zip(total[1:], *(row[1:] for row in rows), strict=True)]
 
 
@@ -119,9 +120,9 @@ def _others(total: "PrefixUsage", rows: Sequence["PrefixUsage"]) -> list[int]:
 @_with_rows(depth=2, limit=10)
 @with_client
 def top(client: "Client", /, samples: int | None, by: str, **sampling: Any) -> int:
-    """Show the busiest clients, hosts and prefixes of the cluster, and watches that lag.
+    """Show the busiest clients, hosts and prefixes, and lagging watches.
 
-    Nodes count only while this command runs. With auth enabled, it needs the role root.
+    Nodes collect these statistics only while the command runs. With authentication enabled, it requires the root role.
     """
     is_live = sys.stdout.isatty() and not wants_json() and samples is None
     with suppress(*(KeyboardInterrupt,) if is_live else ()):

@@ -1,9 +1,9 @@
-"""Keys and values as lines of JSON: one readable object a line, without loss of any byte.
+"""A lossless JSON Lines encoding of keys and values.
 
     {"key": "greeting", "value": "hello"}
     {"key": "picture", "value_base64": "iVBORw0KGgo="}
 
-A key or value is text if its bytes are UTF-8, and otherwise base64 under a name that ends in `_base64`.
+A key or value is written as text if it is valid UTF-8, and otherwise as base64 in a field that ends in `_base64`.
 """
 
 import base64
@@ -13,19 +13,19 @@ from typing import Any, Final
 from meteora.limits import HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 
 MAX_LINE_BYTES: Final = 6 * (HIGHEST_MAX_REQUEST_BYTES + MAX_KEY_BYTES) + 1024
-"""Length of a line with the longest key and value, if each byte is a JSON escape. No valid line is longer."""
+"""Maximum line length in bytes: enough for the largest key and value with every byte JSON-escaped."""
 
 _BASE64: Final = "_base64"
 
 
 def encode_pair(key: bytes, value: bytes) -> bytes:
-    """Return the line for a key and its value, with its end."""
+    """Encode a key and its value as one line, including the newline."""
     fields = dict((field_of("key", key), field_of("value", value)))
     return json_line(fields).encode() + b"\n"
 
 
 def json_line(fields: dict[str, Any]) -> str:
-    """Return an object of JSON without unprintable characters. JSON itself escapes only those below the space."""
+    """Serialize an object with unprintable characters escaped. JSON itself only escapes those below U+0020."""
     line = json.dumps(fields, ensure_ascii=False)
     return line if line.isprintable() else json.dumps(fields)
 
@@ -49,7 +49,7 @@ def decode_pair(line: bytes) -> tuple[bytes, bytes]:
 
 
 def field_of(name: str, data: bytes | str) -> tuple[str, str]:
-    """Return the name and the value of a field for bytes, or for a key as the clients return it."""
+    """Return the JSON field name and value for `data`: bytes, or a surrogate-escaped key from the client."""
     if isinstance(data, str):
         data = data.encode(errors="surrogateescape")
     try:

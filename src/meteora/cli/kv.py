@@ -1,4 +1,4 @@
-"""The commands that read and write keys. Keys and values are bytes, and arrive as the shell passes them."""
+"""The commands that read and write keys. Keys and values are the raw bytes of the shell arguments."""
 
 import os
 import sys
@@ -53,8 +53,8 @@ if TYPE_CHECKING:
 def put(client: "Client", key: str, value: str, ttl_seconds: float | None) -> int:
     """Set KEY to VALUE.
 
-    Without VALUE, or if it is -, the value comes from stdin, byte for byte. Prints OK when the value is on the disks of
-    a majority. Without --ttl the key stays, even if it had a time to live before.
+    If VALUE is omitted or -, the value is read from stdin, byte for byte. Prints OK once a quorum has the value on
+    disk. Without --ttl the key is permanent, even if it previously had a time to live.
     """
     data = _value_from_standard_input() if value == "-" else os.fsencode(value)
     client.put(os.fsencode(key), data, ttl_seconds=ttl_seconds)
@@ -121,11 +121,11 @@ def get(
 ) -> int:
     """Print the value of KEY.
 
-    The value goes to stdout byte for byte, with a newline only on a terminal. The exit status is 1 if there is no such
-    key.
+    The value is written to stdout byte for byte. A newline is appended only on a terminal. The exit status is 1 if the
+    key does not exist.
 
-    With --prefix, a line has the revision, the key and its value, with escapes for backslashes, control characters and
-    spaces in the key. With -o json, keys and values are exact.
+    With --prefix, each line shows the revision, the key and its value. Backslashes and control characters are escaped,
+    as are spaces in the key. Use -o json for exact keys and values.
     """
     is_past = revision is not None or at is not None
     if serializable and is_past:
@@ -161,8 +161,8 @@ def get(
 def ls(client: "Client", /, *, prefix: str, **selection: Any) -> int:
     """List the keys that begin with PREFIX, or all keys.
 
-    A line has one key, with escapes for backslashes, control characters and spaces. With -o json, a line is an object
-    with the exact key. `meteora get --prefix` prints the values too.
+    Prints one key per line, with backslashes, control characters and spaces escaped. With -o json, each line is an
+    object with the exact key. `meteora get --prefix` also prints the values.
     """
     keys = client.keys(os.fsencode(prefix), **selection)
     if wants_json():
@@ -178,9 +178,9 @@ def ls(client: "Client", /, *, prefix: str, **selection: Any) -> int:
 @with_output_format
 @with_client
 def delete(client: "Client", key: str, is_prefix: bool) -> int:
-    """Remove KEY.
+    """Delete KEY.
 
-    Prints OK when the change is on the disks of a majority, whether or not there was such a key.
+    Prints OK once a quorum has the change on disk, whether or not the key existed.
     """
     if is_prefix:
         deleted = client.delete_prefix(os.fsencode(key))
@@ -198,7 +198,7 @@ def _value_from_standard_input() -> bytes:
 
 
 def _hint(client: "Client", prefix: bytes) -> str:
-    """Return how to read the keys that begin with `prefix`; nothing if there are none, or none can be read."""
+    """Return a hint about --prefix if any readable key begins with `prefix`, otherwise an empty string."""
     with suppress(RequestError):
         if client.keys(prefix, limit=1):
             return ": --prefix prints the keys that begin with it"

@@ -17,14 +17,14 @@ if TYPE_CHECKING:
 
 @click.group(epilog=examples("meteora lease list", "meteora lease revoke 694d71ddacfda227"))
 def lease() -> None:
-    """Show and revoke leases. A key with a lease is deleted when the lease ends."""
+    """List and revoke leases. Attached keys are deleted when a lease expires or is revoked."""
 
 
 @lease.command("list", epilog=examples("meteora lease list"))
 @with_output_format
 @with_client
 def list_(client: "Client") -> int:
-    """Print all leases: the id, the seconds left, and the keys."""
+    """List all leases with their id, remaining seconds and keys."""
     for each in client.leases():
         keys = " ".join(map(readable_key, each.keys))
         write_result(
@@ -41,7 +41,7 @@ def list_(client: "Client") -> int:
 @click.argument("lease_id", metavar="ID", type=TEXT)
 @with_client
 def revoke(client: "Client", lease_id: str) -> int:
-    """Revoke the lease ID, and delete its keys. A lock that it holds becomes free."""
+    """Revoke lease ID and delete its keys. This releases any lock held with the lease."""
     try:
         number = int(lease_id, 16)
     except ValueError:

@@ -1,6 +1,6 @@
 """Lines from a file or a pipe, read without blocking the event loop.
 
-A pipe is read only when it has data, so Ctrl-C ends a command that waits for more.
+A pipe is read only when it has data, so Ctrl-C can interrupt a command that is waiting for input.
 """
 
 import asyncio
@@ -15,14 +15,14 @@ READ_BYTES: Final = 256 * 1024
 """Bytes per read."""
 
 _BACKUP_BEGINNING: Final = b"meteora-backup-"
-"""A backup of any format begins with these bytes: see `meteora.state.backup`."""
+"""Magic prefix shared by all versions of Meteora's backup format. See `meteora.state.backup`."""
 
 
 class LineStream:
-    """The lines of a stream, as UTF-8 without their ends."""
+    """The lines of a stream, as UTF-8 without trailing newlines."""
 
     def __init__(self, source: BinaryIO, name: str, max_line_bytes: int) -> None:
-        """`name`: source of the lines, for messages."""
+        """Wrap `source`. `name` identifies it in error messages."""
         self._source = source
         self._name = name
         self._max_line_bytes = max_line_bytes
@@ -39,7 +39,7 @@ class LineStream:
                 yield lines[begin : begin + max_lines]
 
     async def _whole_lines(self) -> AsyncIterator[list[bytes]]:
-        """Yield all lines that a read has completed."""
+        """Yield the complete lines available after each read."""
         begun: list[bytes] = []
         begun_bytes = 0
         async for text in self._texts():
@@ -54,7 +54,7 @@ class LineStream:
         yield [b"".join(begun)]
 
     async def _texts(self) -> AsyncIterator[bytes]:
-        """Yield the text as UTF-8, in pieces."""
+        """Yield the text as UTF-8 chunks."""
         data = b""
         while len(data) < LONGEST_MARK_BYTES and (more := await self._read()):
             data += more
@@ -62,7 +62,7 @@ class LineStream:
         decoder = codecs.getincrementaldecoder(encoding)()
         data = data[len(mark) :]
         while data:
-            # Bytes that are not UTF-8 pass here: the reader of the lines reports them with their line.
+            # Invalid UTF-8 is passed through, so that the consumer can report it with its line number.
             text = data if encoding == "utf-8" else self._decoded(decoder, data)
             if b"\0" in text:
                 if text.startswith(_BACKUP_BEGINNING):
@@ -81,24 +81,24 @@ class LineStream:
             raise ConfigurationError(f"{self._name} can't be read: {error}") from error
 
     async def _read(self) -> bytes:
-        """Return the available data; nothing at the end."""
+        """Return the available data, or empty bytes at EOF."""
         try:
             await self._wait()
-            data = self._source.read1(READ_BYTES)  # type: ignore[attr-defined]  # of all that is buffered
+            data = self._source.read1(READ_BYTES)  # type: ignore[attr-defined]  # buffered streams have read1
         except OSError as error:
             raise ConfigurationError(f"{self._name} can't be read: {error.strerror}") from error
         self.read_bytes += len(data)
         return bytes(data)
 
     async def _wait(self) -> None:
-        """Wait until a read does not block. Reads of files never do."""
+        """Wait until the source is readable. Regular files always are."""
         loop = asyncio.get_running_loop()
         has_come = asyncio.Event()
         try:
             descriptor = self._source.fileno()
             loop.add_reader(descriptor, has_come.set)
         except OSError:
-            return  # A file, or a buffer in memory.
+            return  # Regular files and in-memory buffers can't be polled.
         try:
             await has_come.wait()
         finally:

@@ -1,6 +1,6 @@
-"""A command that runs under a lock: the side of `meteora lock`. `supervisor` is the other side.
+"""The parent side of running a command under `meteora lock`. `supervisor` is the child side.
 
-Rule: the lock is released only after the supervisor has ended.
+Invariant: the lock is released only after the supervisor has exited.
 """
 
 import asyncio
@@ -20,20 +20,22 @@ from meteora.cli import supervisor
 from meteora.client import AsyncClient, AsyncLock, LockLost
 
 KILL_SHARE: Final = 0.05
-"""The fraction of a lock's time between SIGTERM and SIGKILL for a command that has lost it: half of what is left."""
+"""Grace period between SIGTERM and SIGKILL after a lock is lost, as a fraction of its TTL. This is half of the time
+left before the lease can expire.
+"""
 
 REPEAT_SECONDS: Final = 0.25
-"""Seconds for which further signals count as the first one. `timeout` and a closed terminal each send two."""
+"""Seconds during which repeated signals are ignored. `timeout` and a closing terminal each send two signals."""
 
 _SIGNAL_STATUS: Final = 128
-"""Shells add this to the number of the signal that has ended a command."""
+"""Offset that shells add to the signal number to form the exit status of a killed command."""
 
 _SI_KERNEL: Final = 0x80
 """Linux's `si_code` of a signal from a terminal."""
 
 
 class LockedCommand:
-    """A command, and the signals that this process gets for it."""
+    """A command to run under a lock, with the signal handling for it."""
 
     def __init__(self, words: Sequence[str]) -> None:
         self._words = words
@@ -50,7 +52,7 @@ class LockedCommand:
             nonlocal deaf_until
             if is_typed:
                 typed.add(number)
-            # A running command gets Ctrl-C from the terminal, and decides what it means.
+            # A running command receives Ctrl-C directly from the terminal and handles it itself.
             if not (is_typed and self._is_running) and supervisor.now() >= deaf_until:
                 deaf_until = supervisor.now() + REPEAT_SECONDS
                 stops.append(number)
@@ -60,14 +62,14 @@ class LockedCommand:
             await asyncio.wait([task])
         status = _SIGNAL_STATUS + stops[0] if task.cancelled() else task.result()
         if signal.SIGINT in typed and status == _SIGNAL_STATUS + signal.SIGINT:
-            # A shell ends its script or loop only if its child has died of the signal.
+            # A shell aborts its script or loop only if the child was killed by the signal.
             await client.close()
             signal.signal(signal.SIGINT, signal.SIG_DFL)
             signal.raise_signal(signal.SIGINT)
         return status
 
     async def run(self, lock: AsyncLock) -> int:
-        """Run the command to its end, or until this task is cancelled. Return its exit status, as a shell has it."""
+        """Run the command until it exits or this task is cancelled. Return its shell-style exit status."""
         self._is_running = True
         supervisor.adopt_orphans(is_on=True)
         try:
@@ -86,7 +88,7 @@ class LockedCommand:
 
 
 async def _supervise(words: Sequence[str], lock: AsyncLock) -> str:
-    """Return the report of a supervisor. A first cancellation asks the command to stop, and a second one kills it."""
+    """Run a supervisor and return its report. One cancellation stops the command gracefully; a second kills it."""
     grace_seconds = lock.lease.ttl_seconds * KILL_SHARE
     channel, other_end = socket.socketpair()
     with channel:
@@ -104,7 +106,7 @@ async def _supervise(words: Sequence[str], lock: AsyncLock) -> str:
             except asyncio.CancelledError as error:
                 message = None if cancelled or not lock.seconds_left else supervisor.STOP
                 cancelled = error
-            with suppress(OSError):  # The supervisor has ended.
+            with suppress(OSError):  # The supervisor has exited.
                 if message is None:
                     channel.shutdown(socket.SHUT_WR)
                 else:
@@ -130,7 +132,7 @@ def _start(
 
 
 def _report_of(process: subprocess.Popen[bytes], channel: socket.socket, others: set[int]) -> str:
-    """Wait for a supervisor. If it dies, kill the orphans that it leaves: all children but `others`."""
+    """Wait for the supervisor's report. If it dies without one, kill its orphans: all children except `others`."""
     process.wait()
     with suppress(OSError):
         if report := channel.recv(4096):
@@ -141,13 +143,14 @@ def _report_of(process: subprocess.Popen[bytes], channel: socket.socket, others:
 
 @contextmanager
 def _receiving_signals(receive: Callable[[int, bool], object]) -> Iterator[None]:
-    """Call `receive` on the loop with each signal to stop, and whether it was typed. Ignored signals stay ignored.
+    """Call `receive` on the loop with each termination signal and whether it came from the keyboard.
 
-    Only `sigwaitinfo` knows the sender. It needs the signals blocked in all threads, so no other thread may run yet.
+    Ignored signals stay ignored. Only `sigwaitinfo` reports the sender, and it requires the signals to be blocked in
+    all threads. Call this before starting any other thread.
     """
     loop = asyncio.get_running_loop()
     stopping = (signal.SIGTERM, signal.SIGHUP, *supervisor.KEYBOARD)
-    # SIGURG wakes the thread at the end.
+    # SIGURG wakes the thread for shutdown.
     numbers = {signal.SIGURG, *(number for number in stopping if signal.getsignal(number) != signal.SIG_IGN)}
     is_over = False
 

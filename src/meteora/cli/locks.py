@@ -1,4 +1,4 @@
-"""The commands that run another command in one place at a time."""
+"""The commands that run another command under a distributed lock or leader election."""
 
 import os
 import socket
@@ -69,21 +69,22 @@ async def lock(
     value: str | None,
     wait_seconds: float | None,
 ) -> int:
-    """Run COMMAND while no other process has the lock NAME.
+    """Run COMMAND while holding the lock NAME.
 
-    Waits until the lock is free. If the lock is lost or this process dies, COMMAND and all that it has started get
-    SIGTERM, and soon after SIGKILL. The variable METEORA_FENCE of COMMAND is a number that is higher for each holder.
-    The exit status is that of COMMAND, or 1 without the lock. Options of this command come before NAME.
+    Waits until the lock is free. If the lock is lost or this process dies, COMMAND and its descendants receive SIGTERM,
+    followed shortly by SIGKILL. COMMAND gets a fencing token in METEORA_FENCE, which increases with each holder. The
+    exit status is that of COMMAND, or 1 if the wait times out or the lock is lost. Options must come before NAME.
 
-    COMMAND keeps the terminal, the open files and the ignored signals of its caller. When it exits, the lock is
-    released, and its background jobs go on.
+    COMMAND inherits the caller's terminal, open files and ignored signals. When it exits, the lock is released, and its
+    background jobs keep running.
 
-    If this process gets SIGTERM, SIGHUP, SIGINT or SIGQUIT, or a signal kills COMMAND, all its processes get SIGTERM.
-    The lock is held until they have ended; a second signal kills them. A COMMAND that handles Ctrl-C keeps the lock.
-    Ctrl-Z stops the renewals, too: after half of --ttl, the lock can be lost.
+    If this process receives SIGTERM, SIGHUP, SIGINT or SIGQUIT, or a signal kills COMMAND, all of COMMAND's processes
+    receive SIGTERM. The lock is held until they exit; a second signal kills them. A COMMAND that handles Ctrl-C keeps
+    the lock. Ctrl-Z also suspends lease renewal, so the lock can be lost after half of --ttl.
 
-    Processes of other users, as under sudo, get no signal. If SIGKILL hits both this process and its supervisor, only
-    COMMAND itself ends. A revoked lock passes on before the processes have ended: use METEORA_FENCE against that.
+    Processes owned by other users, such as under sudo, are not signalled. If both this process and its supervisor
+    receive SIGKILL, only COMMAND itself is killed. A revoked lock passes to the next holder before the processes exit;
+    use METEORA_FENCE to guard against this.
     """
     if not command:
         raise click.UsageError("specify a command to run: meteora lock NAME COMMAND")
@@ -109,10 +110,10 @@ async def lock(
 @_command
 @with_async_client
 async def elect(client: "AsyncClient", name: str, command: Sequence[str], ttl_seconds: float, value: str | None) -> int:
-    """Run COMMAND in one of all processes that do this under NAME.
+    """Campaign in the election NAME, and run COMMAND once elected.
 
-    If that process ends, or loses contact, another one is elected. Without COMMAND, print the value of the process that
-    leads; the exit status is 1 if there is none. Options of this command come before NAME.
+    If the leader exits or loses contact, another candidate is elected. Without COMMAND, prints the current leader's
+    value; the exit status is 1 if there is no leader. Options must come before NAME.
     """
     if command and command[0].startswith(("-o", "--output")):
         raise click.UsageError("-o must come before NAME: the words after NAME are the command to run.")

@@ -1,4 +1,4 @@
-"""How a user finds a command: a help that groups the commands by task, and hints for the verbs of other stores."""
+"""Command discovery: help output grouped by task, and hints for command names from other stores."""
 
 from collections.abc import Iterable, Iterator, Mapping, MutableMapping, Sequence
 from importlib import import_module
@@ -26,14 +26,14 @@ _FAMILIAR: Final = {
     "--version": ("version",),
     "--help": ("help",),
 }
-"""Verbs of etcdctl, redis-cli, consul, ZooKeeper and the shell, by the words that do their job here."""
+"""Command names from etcdctl, redis-cli, consul, ZooKeeper and the shell, keyed by their Meteora equivalent."""
 
 _WHOLE_SENTENCE: Final = 1_000
-"""More characters than the first sentence of any help has."""
+"""A summary length limit, in characters, high enough that no first sentence is truncated."""
 
 
 class _LazyCommands(MutableMapping[str, click.Command]):
-    """Commands by name. A lookup imports the module of that command alone."""
+    """Commands by name. A command's module is imported on lookup."""
 
     def __init__(self, paths: Iterable[str]) -> None:
         self._commands: dict[str, str | click.Command] = {_name_of(path): path for path in paths}
@@ -56,12 +56,12 @@ class _LazyCommands(MutableMapping[str, click.Command]):
 
 
 class Menu(click.Group):
-    """Commands under the titles of their tasks."""
+    """A command group whose help lists the commands by task."""
 
     tasks: Mapping[str, Sequence[str]]
 
     def offer(self, tasks: Mapping[str, Sequence[str]]) -> None:
-        """Set all commands, in the order of the help. Each is a path in this package: `module:function`."""
+        """Register all commands in help order. Each is a `module:function` path within this package."""
         self.tasks = tasks
         self.commands = _LazyCommands(path for paths in tasks.values() for path in paths)
 
@@ -76,7 +76,7 @@ class Menu(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the command. For the verb of another store, raise a `UsageError` that names ours."""
+        """Find the command. For another store's command name, raise a `UsageError` that suggests the equivalent."""
         for ours, verbs in _FAMILIAR.items():
             if args[0].lower() in verbs and not ctx.resilient_parsing:
                 raise click.UsageError(f"No such command {args[0]!r}. Use `meteora {ours}`.", ctx)
@@ -97,7 +97,7 @@ def _name_of(path: str) -> str:
 
 
 def _keep_summary_whole(command: click.Command) -> None:
-    """Let a list of commands wrap a long first sentence. Click would cut it."""
+    """Prevent click from truncating long summaries in command lists."""
     command.short_help = command.get_short_help_str(_WHOLE_SENTENCE)
     if isinstance(command, click.Group):
         for each in command.commands.values():

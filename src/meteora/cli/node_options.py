@@ -1,7 +1,7 @@
-"""The options of a node, made from the settings that `NodeConfig` declares.
+"""Node options, generated from the settings that `NodeConfig` declares.
 
-The first source that has a value wins: the option, its variable in the environment, the file of --config or
-METEORA_CONFIG, the default.
+Precedence, highest first: the option, its environment variable, the file given by --config or METEORA_CONFIG, and the
+default.
 """
 
 import os
@@ -28,7 +28,7 @@ _Function = TypeVar("_Function", bound=Callable[..., Any])
 CONFIG_VARIABLE: Final = "METEORA_CONFIG"
 
 _SERVICE_PORT: Final = re.compile(r"(tcp|udp|sctp)://\S+:\d+")
-"""The form of the variables ending in _PORT that Kubernetes sets."""
+"""Value format of the *_PORT variables that Kubernetes sets."""
 
 
 class _NodeOption(EnvironmentOption):
@@ -40,10 +40,10 @@ class _NodeOption(EnvironmentOption):
 
 
 def is_service_link(variable: str, environment: Mapping[str, str]) -> bool:
-    """Return whether Kubernetes has set `variable`, for a service.
+    """Return whether `variable` is a Kubernetes service link.
 
-    For a service `meteora-raft`, all pods beside it get METEORA_RAFT_SERVICE_HOST, METEORA_RAFT_PORT and others. Such a
-    value never has the form of one of Meteora's ports, so no user's setting is ignored.
+    For a service `meteora-raft`, all pods in its namespace get METEORA_RAFT_SERVICE_HOST, METEORA_RAFT_PORT and others.
+    Such a value is never a valid port number, so a user's own setting is never ignored.
     """
     service, is_port, _ = variable.rpartition("_PORT")
     return bool(
@@ -52,14 +52,14 @@ def is_service_link(variable: str, environment: Mapping[str, str]) -> bool:
 
 
 def with_node_options(command: _Function) -> _Function:
-    """Give `command` an option for each setting of a node, and --config."""
+    """Add --config and an option for each node setting to `command`."""
     for setting in reversed(SETTINGS):
         command = _option(setting)(command)
     return with_config_option(command)
 
 
 def with_options_of(*fields: str) -> Callable[[_Function], _Function]:
-    """Give a command the options of these settings of a node only."""
+    """Return a decorator that adds options for only the given node settings."""
 
     def with_them(command: _Function) -> _Function:
         for setting in reversed(SETTINGS):
@@ -71,7 +71,7 @@ def with_options_of(*fields: str) -> Callable[[_Function], _Function]:
 
 
 def with_config_option(command: _Function) -> _Function:
-    """Give `command` --config, whose file replaces the defaults."""
+    """Add --config to `command`. Values in the file override the defaults."""
     return click.option(
         "--config",
         cls=EnvironmentOption,
@@ -86,7 +86,7 @@ def with_config_option(command: _Function) -> _Function:
 
 
 def node_config(context: click.Context, *, has_etcd_flags: bool = False) -> NodeConfig:
-    """Return the settings of a node, from all sources. Raise `ConfigurationError`."""
+    """Return the node's settings, merged from all sources. Raise `ConfigurationError` if they are invalid."""
     file = config_file(context)
     if file is not None and file.problems:
         more = len(file.problems) - 1
@@ -123,7 +123,7 @@ def _option(setting: Setting) -> Callable[[_Function], _Function]:
 
 
 def metavar(kind: Kind) -> str | None:
-    """Return the word for the value in help texts; None for a flag, or if click lists the values."""
+    """Return the value placeholder for help texts, or None for a flag or a choice."""
     match kind:
         case Text(word) | WholeNumber(word) | Names(word):
             return word
@@ -143,19 +143,19 @@ _CLIENT_VARIABLES: Final = {
     f"METEORA_{name}"
     for name in ("ENDPOINTS", "PREFER", "CACERT", "CERT", "KEY", "SERVER_NAME", "USER", "PASSWORD", "PASSWORD_FILE")
 }
-"""Variables that only clients' commands read."""
+"""Variables that only client commands read."""
 
 _BUILD_VARIABLE: Final = "METEORA_COMPILE"
-"""Selects whether an installation compiles modules."""
+"""Variable that controls whether modules are compiled during installation."""
 
 _SERVICE_VARIABLE: Final = re.compile(
     r"METEORA(_\w+)?_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_\d+_(TCP|UDP|SCTP)(_(PROTO|PORT|ADDR))?)"
 )
-"""Variables that Kubernetes sets for all pods beside a service whose name begins with `meteora`."""
+"""Variables that Kubernetes sets in a namespace with a service whose name begins with `meteora`."""
 
 
 def warnings_of(environment: Mapping[str, str]) -> Iterator[str]:
-    """Yield warnings about variables that have no effect. They are no errors: a variable may be another program's."""
+    """Yield warnings about variables that have no effect. These are not errors, as other programs may use them."""
     known = {setting.variable for setting in SETTINGS} | _CLIENT_VARIABLES | {CONFIG_VARIABLE, _BUILD_VARIABLE}
     if of_etcd := [name for name, value in sorted(environment.items()) if value and flag_of_variable(name)]:
         yield f"only `meteora etcd` reads etcd's variables, so these have no effect: {', '.join(of_etcd)}"

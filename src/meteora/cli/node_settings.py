@@ -1,7 +1,7 @@
-"""Checks of a node's settings that involve addresses, or several settings.
+"""Validation of node addresses and of combinations of settings.
 
-Each option was already checked by itself. The checks do no I/O; they raise `ConfigurationError`, which names the
-option.
+Each option has already been validated individually. The checks do no I/O, and raise a `ConfigurationError` that names
+the option.
 """
 
 import re
@@ -27,7 +27,7 @@ from meteora.errors import ConfigurationError
 from meteora.retention import parse_retention
 
 _ORIGIN: Final = re.compile(r"[a-z][a-z0-9+.-]*://[^/?#\s]+", re.IGNORECASE)
-"""The origin of a page as browsers write it, without a path."""
+"""A web origin as browsers send it, without a path."""
 
 _LOOPBACK_HOSTS: Final = frozenset({"localhost", "127.0.0.1", "::1"})
 
@@ -39,9 +39,9 @@ MIN_HEARTBEATS_PER_ELECTION: Final = 5
 
 
 def checked(config: NodeConfig) -> NodeConfig:
-    """Return the settings with addresses in their usual form: IPv6 hosts in brackets, because a port follows.
+    """Validate the settings and return them with normalized addresses, such as IPv6 hosts in brackets.
 
-    Raise `ConfigurationError` if no node can have such a configuration.
+    Raise `ConfigurationError` at the first problem.
     """
     for step in _STEPS:
         config = step(config)
@@ -49,7 +49,7 @@ def checked(config: NodeConfig) -> NodeConfig:
 
 
 def problems_of(config: NodeConfig) -> list[str]:
-    """Return all errors in the settings, a sentence each."""
+    """Return the error message of every failed check."""
     problems: list[str] = []
     for step in _STEPS:
         try:
@@ -74,7 +74,7 @@ def _with_peer(config: NodeConfig) -> NodeConfig:
 
 
 def _with_initial_cluster(config: NodeConfig) -> NodeConfig:
-    # Two forms of one address are one node.
+    # Deduplicate different spellings of the same address.
     addresses = tuple(dict.fromkeys(str(_address("--initial-cluster", each)) for each in config.initial_cluster))
     if config.peer_raft_address is not None and addresses:
         raise ConfigurationError(
@@ -111,7 +111,7 @@ def _with_urls(config: NodeConfig) -> NodeConfig:
     _check_schemes([*clients, *http, *metrics], "--", has_tls=config.has_client_tls, is_all=bool(clients))
     advertised = _urls("--advertise-peer-url", peer, parse_url)
     _check_schemes([*peers, *advertised], "--peer-", has_tls=config.has_peer_tls, is_all=bool(peers))
-    # Under `meteora etcd`, a node advertises the port that it has got.
+    # Under `meteora etcd`, a node that listens on port 0 advertises the port assigned by the OS.
     gets_port = config.has_etcd_flags and not all(url.address.is_unix for url in clients)
     lacks_port = any(not url.address.port for url in config.client_urls) or config.kv_address.endswith(":0")
     if (lacks_port and not gets_port) or (peers and not config.peer_url.address.port):
@@ -130,7 +130,10 @@ def _urls(option: str, texts: Iterable[str], parse: Callable[[str], Url] = parse
 
 
 def _check_schemes(urls: Sequence[Url], prefix: str, *, has_tls: bool, is_all: bool) -> None:
-    """`is_all`: whether the URLs replace the service's port, which has TLS if there is a certificate."""
+    """Check that the URL schemes match the TLS settings.
+
+    `is_all` means that the URLs replace the service's default port, so one must use TLS if there is a certificate.
+    """
     secure = [url for url in urls if url.is_tls]
     if secure and not has_tls:
         raise ConfigurationError(f"{secure[0]} needs {prefix}cert-file and {prefix}key-file, or {prefix}auto-tls")
@@ -197,7 +200,7 @@ def _same_port(what: str, port: int | None) -> ConfigurationError:
 def _host(option: str, text: str) -> str:
     host = f"[{text}]" if is_ipv6(text) else text
     try:
-        # A text is a host if it forms an address together with a port.
+        # Validate the host by parsing it with a dummy port.
         return str(parse_address(f"{host}:1")).removesuffix(":1")
     except ConfigurationError:
         raise ConfigurationError(
@@ -314,4 +317,4 @@ _STEPS: Final = (
     _with_peer_tls,
     _with_tls_restrictions,
 )
-"""Each returns the settings in their usual form, or raises `ConfigurationError`."""
+"""Validation steps. Each returns the normalized settings or raises `ConfigurationError`."""

@@ -1,4 +1,4 @@
-"""Rejects long options with one dash, which etcd accepts. Click would read `-data-dir=/x` as `-d ata-dir=/x`."""
+"""A check for single-dash long options, which etcd accepts. Click would parse `-data-dir=/x` as `-d ata-dir=/x`."""
 
 import re
 from collections.abc import Iterable, Sequence
@@ -7,13 +7,13 @@ from typing import Final
 import click
 
 _OF_ETCD: Final = ("--data-dir", "--debug", "--discovery", "--peer-client-cert-auth", "--pre-vote")
-"""Options of etcd that would pass for a short option with a directory or a host."""
+"""etcd flags that, with a single dash, would be parsed as -d or -p followed by a value."""
 
 _ONE_DASH: Final = re.compile(r"-([a-z][a-z0-9_-]*)(=|$)")
 
 
 def reject_one_dash(context: click.Context, arguments: Sequence[str]) -> None:
-    """Raise `UsageError` for such an option of the context's command, or of its subcommand. Values may be anything."""
+    """Raise `UsageError` for a single-dash long option of the command or a subcommand. Skip option values."""
     command = context.command
     if command.name == "etcd":
         return
@@ -40,12 +40,12 @@ def reject_one_dash(context: click.Context, arguments: Sequence[str]) -> None:
 
 
 def _is_long(word: str, known: Iterable[str]) -> bool:
-    """Return whether a word is an option as etcd takes it, not a short option with its value, as `-d/x` or `-ddata`."""
+    """Return whether a word is an etcd-style long option, not a short option with a value (`-d/x`, `-ddata`)."""
     found = _ONE_DASH.match(word)
     if found is None:
         return False
     name, has_value = found.groups()
     if has_value:
-        # The beginning suffices, for -d=, -dir= and -datadir=.
+        # Match on the first letters only, to catch -d=, -dir= and -datadir=.
         return "-" in name or any(f"-{name[:3]}" in each for each in known)
     return f"--{name}" in known

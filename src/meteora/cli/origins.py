@@ -11,19 +11,19 @@ from meteora.config import SETTINGS
 from meteora.settings import Setting
 
 _FILE_KEY: Final = "meteora.config_file"
-"""Key of the settings file in the context of a command."""
+"""Key of the configuration file in `click.Context.meta`."""
 
 _BY_KEY: Final = {setting.key: setting for setting in SETTINGS}
 
 
 def remember_file(context: click.Context, file: ConfigFile) -> None:
-    """Store the file of --config, and use its values as defaults."""
+    """Store the --config file in the context, and use its values as defaults."""
     context.meta[_FILE_KEY] = file
     context.default_map = {field: value.value for field, value in file.values.items()}
 
 
 def config_file(context: click.Context) -> ConfigFile | None:
-    """Return the file of --config, if there is one."""
+    """Return the --config file, if any."""
     file: ConfigFile | None = context.meta.get(_FILE_KEY)
     return file
 
@@ -39,7 +39,7 @@ def origin(context: click.Context, setting: Setting) -> str:
 
 
 def placed(context: click.Context, sentence: str) -> str:
-    """Return a sentence about options, with the name and place of each setting as the user has set it."""
+    """Replace each option name in a message with the variable or file location that set it, if any."""
 
     def name(match: re.Match[str]) -> str:
         setting = _BY_KEY.get(match[1])

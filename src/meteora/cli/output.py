@@ -1,7 +1,7 @@
-"""Output of commands: bytes, lines and tables on stdout, and a progress bar.
+"""Command output: bytes, lines and tables on stdout, and a progress bar.
 
-Rule: only `write_output` passes controls to a terminal. Keys and values go through `meteora.escapes` first.
-With -o json, stdout has only objects of JSON, and sentences go to stderr.
+Only `write_output` passes control characters to a terminal. Keys and values go through `meteora.escapes` first. With -o
+json, stdout carries only JSON objects, and other text goes to stderr.
 """
 
 import os
@@ -17,7 +17,7 @@ from meteora.cli.json_lines import field_of, json_line
 from meteora.errors import printable
 
 Show = Callable[[int, int], object]
-"""show(done, all). `all` may be an estimate that changes, or 0 if it isn't known."""
+"""Progress callback `show(done, total)`. `total` may be a changing estimate, or 0 if unknown."""
 
 _IS_JSON: Final = "meteora.is_json"
 
@@ -50,7 +50,7 @@ def wants_json() -> bool:
 
 @contextmanager
 def progress(label: str, *, is_quiet: bool) -> Iterator[Show]:
-    """Yield a function that reports progress. It shows nothing if quiet, or unless stdout and stderr are a terminal."""
+    """Yield a progress callback. The bar is shown only if stdout and stderr are terminals and `is_quiet` is false."""
     if is_quiet or not (sys.stdout.isatty() and sys.stderr.isatty()):
         yield lambda _done, _all: None
         return
@@ -72,12 +72,12 @@ def table(rows: Sequence[Sequence[str]]) -> str:
 
 
 def write_output(data: bytes) -> None:
-    """Write bytes to stdout, and wait until they have left this process."""
+    """Write bytes to stdout and flush."""
     try:
         sys.stdout.buffer.write(data)
         sys.stdout.buffer.flush()
     except OSError as error:
-        # The rest of the buffer must not fail again when the interpreter exits.
+        # Discard the remaining buffer, so that the flush at interpreter exit does not fail again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         if isinstance(error, BrokenPipeError):
             raise click.exceptions.Exit(BROKEN_PIPE) from None
@@ -95,7 +95,7 @@ def write_line(line: str) -> None:
 
 
 def write_lines(text: str) -> None:
-    """Write each line of a text as `write_line` does, all at once."""
+    """Print several lines in a single write, escaped as in `write_line`."""
     lines = "".join(f"{printable(line)}\n" for line in text.split("\n"))
     if wants_json():
         click.echo(lines, err=True, nl=False)
@@ -104,7 +104,7 @@ def write_lines(text: str) -> None:
 
 
 def write_result(line: str, /, **fields: Any) -> None:
-    """Write a line for people, or with -o json the same facts as an object."""
+    """Write `line`, or with -o json, write `fields` as an object."""
     if wants_json():
         write_json(**fields)
     else:
@@ -122,7 +122,7 @@ def write_objects(objects: Iterable[dict[str, Any]]) -> None:
 
 
 def json_fields(fields: dict[str, Any]) -> dict[str, Any]:
-    """Return fields with their bytes, and the field `key`, as text or in base64."""
+    """Return `fields` with bytes values and the `key` field encoded as text or base64."""
     return dict(
         field_of(name, value) if isinstance(value, bytes) or name == "key" else (name, value)
         for name, value in fields.items()

@@ -1,6 +1,7 @@
-"""Types of options: converters that reject a wrong value with one clear sentence.
+"""Option types: converters that reject an invalid value with a one-sentence error.
 
-Each takes the text of an option, or its default, and raises `click.BadParameter`; click adds the name of the option.
+Each receives the option's text or default, and raises `click.BadParameter` if it is invalid. Click adds the option
+name.
 """
 
 import math
@@ -15,15 +16,15 @@ from meteora.text_files import without_traces_of_files
 
 
 class EnvironmentOption(click.Option):
-    """An option that a variable can set, too."""
+    """An option that can also be set by an environment variable."""
 
     def resolve_envvar_value(self, ctx: click.Context) -> str | None:
-        """Return the value of the variable, without the traces of a file."""
+        """Return the variable's value without a byte order mark or trailing newline."""
         return without_traces_of_files(super().resolve_envvar_value(ctx) or "") or None
 
 
 class _Text(click.types.StringParamType):
-    """A name, an address, or another text. Keys and values are bytes, and not of this type."""
+    """UTF-8 text, such as a name or an address. Keys and values are bytes and do not use this type."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Return the text; reject one that is not UTF-8."""
@@ -36,11 +37,11 @@ class _Text(click.types.StringParamType):
 
 
 TEXT: Final = _Text()
-"""The type of all text for nodes."""
+"""Parameter type for text that is sent to a node."""
 
 
 class Switch(click.types.BoolParamType):
-    """A flag, whose variable is true or false."""
+    """A boolean flag whose environment variable must be true or false."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> bool:
         """Return the value. Click's own error would list every word that it accepts."""
@@ -51,7 +52,7 @@ class Switch(click.types.BoolParamType):
 
 
 class Location(click.Path):
-    """A path. Python takes an empty one for the current directory, which is never meant."""
+    """A non-empty path. Python would treat an empty path as the current directory."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         """Return the path; reject an empty one."""
@@ -61,7 +62,7 @@ class Location(click.Path):
 
 
 class DataLocation(Location):
-    """The path of a directory for databases."""
+    """The path of a data directory."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         """Return the path; reject one that is not UTF-8."""
@@ -73,17 +74,17 @@ class DataLocation(Location):
 
 
 def names(value: str | tuple[str, ...]) -> tuple[str, ...]:
-    """Return names with commas between: each once, in their order, without empty ones."""
+    """Parse a comma-separated list, preserving order and dropping duplicates and empty items."""
     texts = [TEXT(text) for text in (value.split(",") if isinstance(value, str) else value)]
     found = tuple(dict.fromkeys(text.strip() for text in texts if text.strip()))
     if value != () and not found:
-        # A script's variable may be unset. An empty list would allow more than the user meant.
+        # Probably an unset variable in a script. An empty allowlist would permit more than the user intended.
         raise click.BadParameter(f"{value!r} has no names: leave the option out, or specify a comma-separated list.")
     return found
 
 
 def _seconds_of(value: str | float) -> float:
-    """Return the seconds of a number, or of a duration with its unit; NaN for anything else."""
+    """Convert a number or a duration with a unit to seconds. Return NaN if it is neither."""
     with suppress(ValueError, OverflowError):
         return float(value)
     with suppress(ValueError):
@@ -92,17 +93,17 @@ def _seconds_of(value: str | float) -> float:
 
 
 def seconds(value: str | float) -> float:
-    """Return a time span above 0 in seconds."""
+    """Parse a positive duration and return it in seconds."""
     if not 0 < (number := _seconds_of(value)) < math.inf:
         raise click.BadParameter(f"{value!r} is not a number of seconds above 0, nor a duration as in 90s, 10m or 7d.")
     return number
 
 
 class SecondsRange(click.FloatRange):
-    """A time span with limits in seconds."""
+    """A duration with bounds in seconds."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Return the seconds."""
+        """Return the duration in seconds."""
         if math.isnan(number := _seconds_of(value)):
             self.fail(f"{value!r} is not a number of seconds, nor a duration as in 90s, 10m or 7d.", param, ctx)
         return super().convert(number, param, ctx)

@@ -1,6 +1,6 @@
-"""Passwords: typed, in a file, from standard input or the environment; never in a command line.
+"""Password input from a prompt, a file, stdin or the environment, but never from the command line.
 
-A password is one line, without its end and without a byte order mark.
+A password is one line, excluding the line ending and any byte order mark.
 """
 
 import codecs
@@ -21,10 +21,10 @@ from meteora.text_files import TextLines, decoded, read_file, without_traces_of_
 VARIABLE: Final = "METEORA_PASSWORD"
 
 MAX_FILE_BYTES: Final = 64 * 1024
-"""Limit of a file with a password. A node accepts passwords of 1024 bytes; the file may have more lines."""
+"""Maximum size of a password file. A node accepts passwords of up to 1024 bytes, but the file may have more lines."""
 
 _STANDARD_INPUT: Final = frozenset({"-", "/dev/stdin", "/dev/fd/0"})
-"""Paths from which only one line may be read, because the value of a key may follow."""
+"""Paths that refer to stdin. Only one line is read from them, because a key's value may follow."""
 
 
 def password_of(username: str, file: Path | None) -> str:
@@ -33,10 +33,9 @@ def password_of(username: str, file: Path | None) -> str:
 
 
 def passwords_of(username: str, file: Path | None) -> Sequence[str]:
-    """Return the password as `password_of` does, and the same text as release 0.2.0 read it, if that differs.
+    """Return the login password, followed by the variant that release 0.2.0 would have read, if different.
 
-    That release took a byte order mark, and the end of a variable's line, for parts of a password. So the password that
-    it has stored for the user may have them.
+    That release kept a byte order mark and a variable's trailing newline, so passwords set with it may include them.
     """
     if file is not None:
         return _read_passwords(file)
@@ -48,7 +47,7 @@ def passwords_of(username: str, file: Path | None) -> Sequence[str]:
 
 
 def new_password(name: str, file: Path | None) -> str:
-    """Return a new password for a user, which must be typed twice."""
+    """Read a new password from a file or a prompt. If stdin is a terminal, the prompt asks twice."""
     if file is not None:
         password = read_password(file)
         if password != password.strip():
@@ -77,9 +76,9 @@ def _read_passwords(file: Path) -> Sequence[str]:
 
 
 def asked_for(prompt: str, option: str) -> str:
-    """Return a password that is typed but not shown; without a terminal, the next line of standard input.
+    """Prompt for a password without echo. Without a terminal, read the next line of stdin.
 
-    `option` is named in the error: it takes the password from a file.
+    `option` is the password file option to suggest in the error message.
     """
     if _has_terminal():
         try:
@@ -88,7 +87,7 @@ def asked_for(prompt: str, option: str) -> str:
             raise click.UsageError("the input is not in the encoding of this terminal: check its locale") from None
     line = read_line(MAX_FILE_BYTES)
     if not line.strip(b"\r\n"):
-        # An empty line comes from an unset variable of a script.
+        # An empty line usually comes from an unset variable in a script.
         raise click.UsageError(f"there is no terminal to ask for the password, and stdin has none: use {option}")
     return _password_in(line, NAME)
 

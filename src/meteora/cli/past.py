@@ -1,4 +1,4 @@
-"""The options by which commands read the past, from a cluster or from an archive."""
+"""Options for point-in-time reads from a cluster or an archive."""
 
 import functools
 import warnings
@@ -30,19 +30,19 @@ with_archive = click.option(
 
 
 class UnlessArchive(click.Argument):
-    """A required argument, for which --from-archive can stand."""
+    """An argument that is required unless --from-archive is given."""
 
     def value_is_missing(self, value: Any) -> bool:
-        """Return whether the command line has neither. Click reads missing parameters last."""
+        """Return whether both the argument and --from-archive are missing. Click processes missing parameters last."""
         source = click.get_current_context().get_parameter_source("archive")
         return source is not click.core.ParameterSource.COMMANDLINE and super().value_is_missing(value)
 
 
 def or_from_archive(read: Callable[..., int]) -> Callable[[Callable[..., int]], Callable[..., int]]:
-    """Do as `with_client`. With --from-archive, call `read` instead: with all options, and without a login."""
+    """Decorate like `with_client`, but with --from-archive, call `read` with all options instead of connecting."""
 
     def decorate(command: Callable[..., int]) -> Callable[..., int]:
-        # The partial has none of the command's options, so that this gives it no second set.
+        # Wrap the command in a partial, so that `with_client` does not add a second set of options to it.
         connected = with_client(functools.partial(command))
 
         @with_archive
@@ -57,14 +57,14 @@ def or_from_archive(read: Callable[..., int]) -> Callable[[Callable[..., int]], 
 
 
 def selecting(name: bytes, *, is_prefix: bool) -> Callable[[bytes], bool]:
-    """Return the test for one key, or for all that begin with it."""
+    """Return a predicate that matches `name` exactly, or as a prefix if `is_prefix`."""
     return lambda key: key.startswith(name) if is_prefix else key == name
 
 
 def target_of(revision: int | None, at: str | None) -> "Target":
-    """Return the moment that --revision or --at names; the end of the archive without either."""
-    from meteora.archive.choice import Target  # noqa: PLC0415  takes long to load
-    from meteora.client.core.moments import past_time  # noqa: PLC0415  likewise
+    """Return the point in time selected by --revision or --at. The default is the end of the archive."""
+    from meteora.archive.choice import Target  # noqa: PLC0415  slow import
+    from meteora.client.core.moments import past_time  # noqa: PLC0415  slow import
 
     if revision is not None and at is not None:
         raise click.UsageError("--revision and --at are mutually exclusive")
@@ -78,12 +78,12 @@ def target_of(revision: int | None, at: str | None) -> "Target":
 def archived_pairs(
     archive: str, wants: Callable[[bytes], bool], revision: int | None, at: str | None
 ) -> Iterator["Pairs"]:
-    """Yield the wanted keys of a moment. Unless a revision names it, tell on stderr which moment that is."""
-    from meteora.archive.choice import place_of  # noqa: PLC0415  likewise
-    from meteora.archive.layout import moment_text  # noqa: PLC0415  likewise
-    from meteora.archive.location import location_of  # noqa: PLC0415  likewise
-    from meteora.archive.moment import moment_of  # noqa: PLC0415  likewise
-    from meteora.archive.precision import warn_if_uncertain  # noqa: PLC0415  likewise
+    """Yield the matching pairs at a point in time. Print that point to stderr unless `revision` is given."""
+    from meteora.archive.choice import place_of  # noqa: PLC0415  slow import
+    from meteora.archive.layout import moment_text  # noqa: PLC0415  slow import
+    from meteora.archive.location import location_of  # noqa: PLC0415  slow import
+    from meteora.archive.moment import moment_of  # noqa: PLC0415  slow import
+    from meteora.archive.precision import warn_if_uncertain  # noqa: PLC0415  slow import
 
     target = target_of(revision, at)
     with moment_of(place_of(location_of(archive), target, warn), wants, warn) as moment:
@@ -95,7 +95,7 @@ def archived_pairs(
 
 
 def with_moment(command: Callable[..., Any]) -> Callable[..., Any]:
-    """Give a command the options `revision` and `at`, to read the past. Print the warning of an uncertain time."""
+    """Add --revision and --at to a command, and print client warnings, such as for an imprecise time."""
 
     @functools.wraps(command)
     def with_warnings(**options: Any) -> Any:

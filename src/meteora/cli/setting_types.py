@@ -1,4 +1,4 @@
-"""The converters for the kinds of a node's settings. Most client commands need only those of `parameters`."""
+"""Converters for each kind of node setting. Most client commands need only those in `parameters`."""
 
 from collections.abc import Callable
 from pathlib import Path
@@ -49,7 +49,7 @@ def type_of(kind: Kind) -> "click.ParamType[Any] | Callable[[Any], Any]":
 
 
 def whole_number(kind: WholeNumber) -> Callable[[str | int], int]:
-    """Return the converter of a number with limits."""
+    """Return a converter for a bounded integer."""
 
     def convert(value: str | int) -> int:
         try:
@@ -66,4 +66,4 @@ def whole_number(kind: WholeNumber) -> Callable[[str | int], int]:
 
 
 node_id = whole_number(NODE_ID)
-"""The converter of a node id."""
+"""Converter for node ids."""

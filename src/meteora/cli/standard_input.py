@@ -1,4 +1,4 @@
-"""Standard input, as commands read it: values as bytes, and text line by line."""
+"""Helpers that read standard input: values as bytes, and text line by line."""
 
 import functools
 import sys
@@ -10,7 +10,7 @@ from meteora.errors import ConfigurationError
 from meteora.text_files import TextLines
 
 NAME: Final = "standard input"
-"""Its name in messages."""
+"""The name of stdin in messages."""
 
 
 def is_terminal() -> bool:
@@ -49,5 +49,5 @@ def read_line(max_bytes: int) -> bytes:
 
 @functools.lru_cache(maxsize=1)
 def _lines_of(source: BinaryIO, max_bytes: int) -> TextLines:
-    """Return the one reader of a stream: a byte order mark in the first line holds for the others."""
+    """Return a cached reader for the stream, because the first line's byte order mark applies to all lines."""
     return TextLines(source, max_bytes)

@@ -16,7 +16,7 @@ from meteora.imports import without_collection
 from meteora.observability.logs import quieten_grpc
 
 _LOSSES: Final = (ClaimedByOtherCluster, Corruption, DirectoryDamaged, StateDiverged)
-"""The errors of a node that lacks its member's data."""
+"""Errors that mean that the member's data is lost or unusable."""
 
 _GROUPS: Final = {
     "Node": "config id name address *-port data-directory",
@@ -30,7 +30,7 @@ _GROUPS: Final = {
     "Logs and metrics": "*log* *metrics*",
     "Other options": "*",
 }
-"""Headings of the help, with patterns for the long names of their options. The first match counts."""
+"""Help headings, each with glob patterns for its long option names. The first match wins."""
 
 
 class _GroupedOptions(click.Command):
@@ -57,11 +57,11 @@ class _GroupedOptions(click.Command):
 def start(context: click.Context, /, **_options: Any) -> int:
     """Run a node until SIGINT or SIGTERM.
 
-    Without --peer-raft-address and --initial-cluster, a node with an empty data directory forms a cluster by itself. A
-    node with data continues from it.
+    Without --peer-raft-address or --initial-cluster, a node with an empty data directory bootstraps a single-node
+    cluster. A node with existing data resumes from it.
 
-    Each option also has a variable, METEORA_ and its long name, as in METEORA_RAFT_PORT; and a key in the TOML file of
-    --config, as in raft-port = 7001. Options override variables, and those override the file.
+    Each option can also be set by an environment variable, such as METEORA_RAFT_PORT, or in the --config TOML file, as
+    in raft-port = 7001. Options override variables, and variables override the file.
 
     Sizes and durations accept units, as in --quota-bytes 16GiB or --auth-token-ttl-seconds 10m.
     """
@@ -70,18 +70,18 @@ def start(context: click.Context, /, **_options: Any) -> int:
 
 
 def serve(config: NodeConfig, warnings: Sequence[str] | None = None, **hooks: Callable[[], None]) -> None:
-    """Load the server, and run a node. `hooks` are for `meteora.server.run`.
+    """Import the server and run a node. `hooks` are passed to `meteora.server.run`.
 
-    The node first logs `warnings`; by default, those about the environment.
+    The node logs `warnings` at startup. They default to the warnings about environment variables.
     """
     quieten_grpc()
-    # Loading the server takes longer than a client's whole command. So wrong settings are rejected before.
+    # Importing the server takes longer than a whole client command, so defer it until the settings are validated.
     with without_collection():
         from meteora.server import run  # noqa: PLC0415
 
     try:
         run(config, tuple(warnings_of(os.environ)) if warnings is None else warnings, **hooks)
     except _LOSSES as loss:
-        # Each of them advises to replace the member, and that takes a leader.
+        # These errors recommend replacing the member, which requires a leader.
         advice = f"{MAJORITY_ADVICE}. If no member has its data, restore a backup"
         raise type(loss)(f"{str(loss).removesuffix('.')}. {advice}") from loss

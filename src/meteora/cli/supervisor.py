@@ -1,13 +1,13 @@
-"""A small program between `meteora lock` and its command. It ends the command's processes when the lock ends.
+"""A helper process between `meteora lock` and its command. It terminates the command if the lock is lost.
 
 The command stays in the process group of `meteora lock`, so terminals, pipelines and shells treat it as usual. That
-group may have other members. So the supervisor signals its own descendants instead, and adopts their orphans.
+group may contain other processes, so the supervisor signals its own descendants instead, and adopts their orphans.
 
-The supervisor has a session of its own: it goes on when `meteora lock` is stopped or killed. On a socket, it reads the
-times until which the lock is certain, or `STOP`; the end of that stream is the end of the lock. Before it exits, it
-writes the command's return code, `LOST`, or the reason why the command did not start.
+The supervisor runs in its own session, so it keeps running if `meteora lock` is suspended or killed. It reads lock
+deadlines or `STOP` from a socket, and treats EOF as loss of the lock. Before exiting, it writes the command's return
+code, `LOST`, or the reason that the command failed to start.
 
-Rule: this file imports only the standard library, because it runs as a script and must start quickly.
+This file must import only the standard library, because it runs as a script and must start quickly.
 """
 
 import ctypes
@@ -24,37 +24,37 @@ from typing import Final
 
 MESSAGE: Final = struct.Struct("d")
 STOP: Final = -1.0
-"""A message: send SIGTERM, and wait for as long as the lock is held."""
+"""Message that makes the supervisor send SIGTERM, then wait for the processes to exit while the lock is held."""
 LOST: Final = "lost"
 
 KEYBOARD: Final = (signal.SIGINT, signal.SIGQUIT)
 """Signals that a terminal sends to the whole process group."""
 
 CHECK_SECONDS: Final = 0.25
-"""Seconds between checks of the clock. Timeouts stand still while the machine is suspended."""
+"""Seconds between clock checks. Poll timeouts do not advance while the machine is suspended."""
 
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
 
 
 def now() -> float:
-    """Return seconds of a clock that all processes share, and that goes on while the machine is suspended."""
+    """Return the time in seconds on a system-wide clock that keeps running during suspend."""
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
 def adopt_orphans(*, is_on: bool) -> None:
-    """Make this process the parent of descendants whose parents end, or stop that."""
+    """Set whether this process is a subreaper, which adopts orphaned descendants."""
     _prctl(_PR_SET_CHILD_SUBREAPER, is_on)
 
 
 def _prctl(option: int, value: int) -> None:
     if sys.platform == "linux":
-        # The C library reads four arguments after the option, each of the full width.
+        # libc reads four `unsigned long` arguments after the option.
         ctypes.CDLL(None).prctl(option, *map(ctypes.c_ulong, (value, 0, 0, 0)))
 
 
 def descendants(without: Collection[int] = ()) -> dict[int, list[bytes]]:
-    """Return the ids of this process's descendants, parents first, with the fields of their `stat` after the name."""
+    """Map each descendant's pid to its `stat` fields after the process name, with parents before children."""
     children: dict[int, list[tuple[int, list[bytes]]]] = {}
     with suppress(FileNotFoundError):
         for name in filter(str.isdigit, os.listdir("/proc")):  # noqa: PTH208  pathlib is slow to import
@@ -68,9 +68,9 @@ def descendants(without: Collection[int] = ()) -> dict[int, list[bytes]]:
 
 
 def halt_descendants(number: int, without: Collection[int] = ()) -> list[int]:
-    """Send SIGSTOP or SIGKILL to all descendants, also to those that start during this call. Return their ids.
+    """Send SIGSTOP or SIGKILL to all descendants, including any that start during this call. Return their pids.
 
-    Spare the children `without`, and their descendants.
+    Skip the children listed in `without` and their descendants.
     """
     halted: dict[int, None] = {}
     while reached := _send((pid for pid in descendants(without) if pid not in halted), number):
@@ -147,17 +147,17 @@ class _Supervisor:
         _send([self._command.pid], *missed)
 
     def _end_all(self) -> None:
-        """Send SIGTERM, and SIGKILL when the time is over. Return when all processes have ended."""
+        """Send SIGTERM, then SIGKILL at the deadline. Return once all processes have exited."""
         number = -(self._command.returncode or 0)
         if number in KEYBOARD:
-            # The others got the same signal, and may be cleaning up. But daemons and background jobs miss it.
+            # Foreground processes got the same signal and may be cleaning up. Daemons and background jobs did not.
             deaf = (pid for pid, fields in descendants().items() if not _hears(fields, self._group, number))
             _send(deaf, signal.SIGTERM)
             while self._reap() and not self._must_end():
                 self._wait(self._held_until - now())
         grace_seconds = self._grace_seconds if self._is_lost else 0.0
         if now() < self._held_until + grace_seconds:
-            # A stopped process starts no child that would miss the signal.
+            # Send SIGSTOP first, so that no process can fork a child that would miss SIGTERM.
             _send(reversed(self._halt(signal.SIGSTOP)), signal.SIGTERM, signal.SIGCONT)
         while self._reap() and (left_seconds := self._held_until + grace_seconds - now()) > 0:
             self._wait(left_seconds)
@@ -166,13 +166,13 @@ class _Supervisor:
             self._wait(CHECK_SECONDS)
 
     def _halt(self, number: int) -> list[int]:
-        """Do as `halt_descendants`. On a system without /proc, halt only the command."""
+        """Call `halt_descendants`. On a system without /proc, signal only the command."""
         return halt_descendants(number) or _send(
             [self._command.pid] if self._command.returncode is None else [], number
         )
 
     def _reap(self) -> bool:
-        """Collect the children that have ended. Return whether any are left."""
+        """Reap exited children. Return whether any children remain."""
         try:
             while (ended := os.waitpid(-1, os.WNOHANG))[0]:
                 if ended[0] == self._command.pid:
@@ -182,7 +182,7 @@ class _Supervisor:
         return True
 
     def _wait(self, seconds: float) -> None:
-        """Wait for a message or the end of a child, for `seconds` at most."""
+        """Wait up to `seconds` for a message or for a child to exit."""
         for descriptor, _ in self._events.poll(1000 * max(min(seconds, CHECK_SECONDS), 0.0)):
             data = os.read(descriptor, 1024 * MESSAGE.size)
             if descriptor == self._channel:

@@ -1,4 +1,4 @@
-"""The commands that change several keys at once, and remove history."""
+"""The commands for transactions and compaction."""
 
 import os
 from collections.abc import Sequence
@@ -44,12 +44,12 @@ def txn(
     revisions: Sequence[tuple[str, int]],
     absents: Sequence[str],
 ) -> int:
-    """Change several keys at once: all or nothing.
+    """Change several keys atomically.
 
-    Each option can be given several times. Prints OK when all changes are on the disks of a majority. If a condition
-    does not hold, nothing changes, and the exit status is 1.
+    Changes and conditions can be repeated. Prints OK once a quorum has all changes on disk. If a condition does not
+    hold, nothing changes, and the exit status is 1.
     """
-    from meteora.client import Condition, Delete, Put, absent  # noqa: PLC0415  loaded for `client` already
+    from meteora.client import Condition, Delete, Put, absent  # noqa: PLC0415  slow import
 
     if not puts and not deletes:
         raise click.UsageError("there is nothing to change: give --put or --delete")
@@ -67,7 +67,7 @@ def txn(
 def compact(client: "Client", revision: int) -> int:
     """Remove the history before REVISION.
 
-    The cluster itself removes history beyond its nodes' --history. This command frees disk space sooner.
+    The cluster compacts automatically according to --history. Use this command to free disk space sooner.
     """
     client.compact(revision)
     write_line("OK")

@@ -1,4 +1,4 @@
-"""An undo with a revision for each key, for watchers that resume by revision alone, as those of Kubernetes do."""
+"""Undo with one revision per key, for watchers that resume by revision only, as in Kubernetes."""
 
 from collections.abc import Mapping
 from typing import Final
@@ -13,13 +13,13 @@ Values = Mapping[str, bytes | None]
 
 
 def earlier_values(client: Client, plan: UndoPlan) -> Values:
-    """Read the values from the history, all before the first write: a compaction must not stop the undo halfway."""
+    """Read all earlier values before the first write, so that a compaction can't stop the undo halfway."""
     keys = (step.key for step in plan.steps if step.action not in ("leased", "changed"))
     return {key: client.get(key, revision=plan.to_revision) for key in keys}
 
 
 def undo_by_key(client: Client, plan: UndoPlan, values: Values) -> dict[str, str]:
-    """Give each key its earlier value. Return the keys that stay as they are, each with the reason."""
+    """Revert each key to its earlier value. Return the skipped keys, each with the reason."""
     missing = {step.key for step in plan.steps if step.action == "create"}
     kept = {}
     for key, value in values.items():

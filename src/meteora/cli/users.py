@@ -1,4 +1,4 @@
-"""The commands for users and roles, with etcdctl's names. No command line ever holds a password."""
+"""The user and role commands, named as in etcdctl. Passwords are never passed on the command line."""
 
 import os
 from pathlib import Path
@@ -30,15 +30,15 @@ _FROM_KEY = click.option("--from-key", is_flag=True, help="Apply to all keys gre
 
 @click.group()
 def auth() -> None:
-    """Turn auth on and off."""
+    """Enable or disable authentication."""
 
 
 @auth.command(epilog=examples("meteora auth enable"))
 @with_client
 def enable(client: "Client") -> int:
-    """Require a login for every request.
+    """Enable authentication.
 
-    The user root must have the role root, and a password unless the nodes use --cert-users.
+    The root user must have the root role, and a password unless the nodes use --cert-users.
     """
     client.enable_users()
     write_line("Auth is enabled. Clients must now log in, for example: meteora user list --user root")
@@ -48,7 +48,7 @@ def enable(client: "Client") -> int:
 @auth.command(epilog=examples("meteora auth disable --user root"))
 @with_client
 def disable(client: "Client") -> int:
-    """Let every client do everything. Users and roles are kept."""
+    """Disable authentication, giving every client full access. Users and roles are kept."""
     client.disable_users()
     write_line("OK")
     return SUCCESS
@@ -58,7 +58,7 @@ def disable(client: "Client") -> int:
 @with_output_format
 @with_anonymous_client
 def auth_status(client: "Client") -> int:
-    """Show whether auth is enabled."""
+    """Show whether authentication is enabled."""
     status = client.users_status()
     state = "enabled" if status.enabled else "disabled"
     write_result(f"{state}, revision {status.revision}", enabled=status.enabled, revision=status.revision)
@@ -67,7 +67,7 @@ def auth_status(client: "Client") -> int:
 
 @click.group()
 def user() -> None:
-    """Show and change users."""
+    """Manage users."""
 
 
 @user.command("add", epilog=examples("meteora user add alice", "meteora user add alice --new-password-file FILE"))
@@ -86,7 +86,7 @@ def user_add(client: "Client", name: str, new_password_file: Path | None, no_pas
 @click.argument("name", type=TEXT)
 @with_client
 def user_delete(client: "Client", name: str) -> int:
-    """Remove user NAME, and end its logins at once."""
+    """Delete user NAME and invalidate its tokens immediately."""
     client.delete_user(name)
     write_line("OK")
     return SUCCESS
@@ -118,7 +118,7 @@ def user_get(client: "Client", name: str) -> int:
 @_NEW_PASSWORD
 @with_client
 def user_passwd(client: "Client", name: str, new_password_file: Path | None) -> int:
-    """Change the password of user NAME, and end its logins at once."""
+    """Change the password of user NAME and invalidate its tokens immediately."""
     client.change_password(name, new_password(name, new_password_file))
     write_line("OK")
     return SUCCESS
@@ -129,7 +129,7 @@ def user_passwd(client: "Client", name: str, new_password_file: Path | None) -> 
 @click.argument("role_name", metavar="ROLE", type=TEXT)
 @with_client
 def user_grant_role(client: "Client", name: str, role_name: str) -> int:
-    """Give user NAME a ROLE."""
+    """Grant ROLE to user NAME."""
     client.grant_role(name, role_name)
     write_line("OK")
     return SUCCESS
@@ -140,7 +140,7 @@ def user_grant_role(client: "Client", name: str, role_name: str) -> int:
 @click.argument("role_name", metavar="ROLE", type=TEXT)
 @with_client
 def user_revoke_role(client: "Client", name: str, role_name: str) -> int:
-    """Take a ROLE from user NAME."""
+    """Revoke ROLE from user NAME."""
     client.revoke_role(name, role_name)
     write_line("OK")
     return SUCCESS
@@ -148,14 +148,14 @@ def user_revoke_role(client: "Client", name: str, role_name: str) -> int:
 
 @click.group()
 def role() -> None:
-    """Show and change roles."""
+    """Manage roles."""
 
 
 @role.command("add", epilog=examples("meteora role add reader"))
 @click.argument("name", type=TEXT)
 @with_client
 def role_add(client: "Client", name: str) -> int:
-    """Add role NAME, without any permission."""
+    """Add role NAME with no permissions."""
     client.add_role(name)
     write_line("OK")
     return SUCCESS
@@ -165,7 +165,7 @@ def role_add(client: "Client", name: str) -> int:
 @click.argument("name", type=TEXT)
 @with_client
 def role_delete(client: "Client", name: str) -> int:
-    """Remove role NAME, also from all users with this role."""
+    """Delete role NAME and revoke it from all users."""
     client.delete_role(name)
     write_line("OK")
     return SUCCESS
@@ -212,8 +212,8 @@ def role_get(client: "Client", name: str) -> int:
 def role_grant_permission(
     client: "Client", name: str, access: str, key: str, *, range_end: str, prefix: bool, from_key: bool
 ) -> int:
-    """Let role NAME read or write KEY, or the keys from KEY up to and without RANGE_END."""
-    from meteora.client import Permission  # noqa: PLC0415  as in `with_client`
+    """Grant role NAME access to KEY, or to the range from KEY to RANGE_END (exclusive)."""
+    from meteora.client import Permission  # noqa: PLC0415  slow import
 
     start, end = _range(key, range_end, prefix=prefix, from_key=from_key)
     client.grant_permission(name, Permission(access, start, end))  # type: ignore[arg-type]  # one of the choices
@@ -236,14 +236,14 @@ def role_grant_permission(
 def role_revoke_permission(
     client: "Client", name: str, key: str, *, range_end: str, prefix: bool, from_key: bool
 ) -> int:
-    """Take from role NAME the permission on exactly these keys."""
+    """Revoke role NAME's permission for exactly this key or range."""
     client.revoke_permission(name, *_range(key, range_end, prefix=prefix, from_key=from_key))
     write_line("OK")
     return SUCCESS
 
 
 def _range(key: str, range_end: str, *, prefix: bool, from_key: bool) -> tuple[bytes, bytes]:
-    from meteora.client import end_of_prefix  # noqa: PLC0415  as in `with_client`
+    from meteora.client import end_of_prefix  # noqa: PLC0415  slow import
 
     if prefix + from_key + bool(range_end) > 1:
         raise click.UsageError("RANGE_END, --prefix and --from-key are mutually exclusive.")
@@ -254,7 +254,7 @@ def _range(key: str, range_end: str, *, prefix: bool, from_key: bool) -> tuple[b
 
 
 def _words_of(permission: "Permission") -> str:
-    from meteora.client import end_of_prefix  # noqa: PLC0415  as in `with_client`
+    from meteora.client import end_of_prefix  # noqa: PLC0415  slow import
 
     key, end = permission.key, permission.range_end
     if not end:

@@ -1,4 +1,4 @@
-"""The command that shows changes of keys as they happen."""
+"""The command that streams key changes."""
 
 import os
 from typing import TYPE_CHECKING, Any
@@ -30,10 +30,10 @@ if TYPE_CHECKING:
 @with_output_format
 @with_client
 def watch(client: "Client", key: str, is_prefix: bool, after: int | None) -> int:
-    """Print each change of KEY, until Ctrl-C.
+    """Print each change to KEY, until Ctrl-C.
 
-    A line has the revision, put or delete, the key and its value. Changes made while no node can be reached are printed
-    afterwards. The exit status is 1 if some of them are no longer in the history.
+    Each line shows the revision, put or delete, the key and its value. Changes made while no node is reachable are
+    printed after reconnecting. The exit status is 1 if any of them have already been compacted.
     """
     name = os.fsencode(key)
     with client.watch(None if is_prefix else name, prefix=name if is_prefix else None, after=after) as changes:
@@ -46,7 +46,7 @@ def watch(client: "Client", key: str, is_prefix: bool, after: int | None) -> int
 
 
 def as_text(change: "Change") -> str:
-    """Return a change as a line for people."""
+    """Format a change as a human-readable line."""
     key = readable_key(change.key)
     if change.entry is None:
         return f"{change.revision} delete {key}"

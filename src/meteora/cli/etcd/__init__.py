@@ -1,5 +1,5 @@
-"""`meteora etcd`: a node that is configured as etcd is.
+"""`meteora etcd`: a node configured with etcd's flags.
 
-`flags` lists etcd's flags, `sources` reads them, `translation` makes a node's settings of them, and `command` runs it.
-`yaml_file` and `file_keys` read the file of `--config-file` for `sources`.
+`flags` lists the flags, `sources` reads them, `translation` converts them to settings, and `command` runs the node.
+`yaml_file` and `file_keys` parse `--config-file` for `sources`.
 """

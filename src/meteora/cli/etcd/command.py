@@ -1,4 +1,4 @@
-"""The command that runs a node by etcd's flags."""
+"""The command that runs a node with etcd's flags."""
 
 import os
 from collections.abc import Iterable, Mapping
@@ -39,7 +39,7 @@ from meteora.config import SETTINGS, NodeConfig
 from meteora.errors import ConfigurationError
 
 _IMAGE_DIRECTORY: Final = Path("/var/lib/etcd")
-"""The working directory of etcd's image. Meteora's image has another one."""
+"""The working directory of etcd's container image, which differs from that of Meteora's image."""
 
 
 def _flags(title: str, flags: Iterable[str]) -> str:
@@ -60,10 +60,10 @@ def _flags(title: str, flags: Iterable[str]) -> str:
 @click.argument("flags", nargs=-1, type=click.UNPROCESSED)
 @click.pass_context
 def etcd(context: click.Context, flags: tuple[str, ...]) -> int:
-    """Run a node of Meteora by etcd's flags.
+    """Run a Meteora node with etcd's flags.
 
-    The flags, the ETCD_ variables and the YAML file of --config-file are those of etcd 3.4 to 3.7, with their
-    defaults. METEORA_ variables set what these leave open. A link named etcd to the program meteora runs this command.
+    Accepts the flags, ETCD_ variables and YAML --config-file of etcd 3.4 to 3.7, with etcd's defaults. METEORA_
+    variables apply to any settings that these leave unset. A link to meteora that is named etcd also runs this command.
     """
     arguments = parse_arguments(flags)
     if HELP in arguments:
@@ -72,7 +72,7 @@ def etcd(context: click.Context, flags: tuple[str, ...]) -> int:
             "\n\n".join((context.get_help(), honoured, _flags("Ignored", IGNORED), _refusals())).replace("\b\n", "")
         )
     elif VERSION in arguments:
-        from meteora.server.services.etcd.version import VERSION as API_VERSION  # noqa: PLC0415  takes long to load
+        from meteora.server.services.etcd.version import VERSION as API_VERSION  # noqa: PLC0415  slow import
 
         click.echo(f"etcd Version: {API_VERSION}\nThis is Meteora {__version__}, which speaks the API of that release.")
     else:
@@ -123,7 +123,7 @@ def _ensure_no_discovery(flags: Mapping[str, str], config: NodeConfig) -> None:
 
 
 def _node_config(translation: Translation) -> NodeConfig:
-    """Return the settings of `meteora start` with the translated options."""
+    """Build the node's configuration by applying the translated options to `meteora start`."""
     context = start.make_context("start", [])
     options = {option.name: option for option in start.params}
     for setting in SETTINGS:

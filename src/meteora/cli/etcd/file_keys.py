@@ -1,7 +1,7 @@
-"""The keys of etcd's YAML file, as etcd 3.4 to 3.7 read them: without regard to case, and each in its own place.
+"""The keys of etcd's YAML file as etcd 3.4 to 3.7 read them: case-insensitive, each valid in a specific section.
 
-Rule: a key that asks for security is honoured, or stops the start. etcd also fills the fields of its Go structure that
-have no key in its manual, so those stop the start too.
+A security-related key is either honoured or fails startup. etcd also accepts undocumented keys that match fields of its
+Go struct, so setting those in `_GO_FIELDS` fails startup too.
 """
 
 from collections.abc import Iterator, Mapping
@@ -33,7 +33,7 @@ _SECTIONS: Final = {
     },
     "socket-options": {key: f"socket-{key}" for key in ("reuse-address", "reuse-port")},
 }
-"""The flag of each key in each section. etcd has no `crl-file`, but its author expects revocation."""
+"""The flag for each key, by section. etcd has no `crl-file` key, but a user who sets it expects revocation checks."""
 
 _PLACES: Final = {
     **dict.fromkeys((*_NAMES, "crl-file"), f"{_CLIENT} or {_PEER}"),
@@ -53,23 +53,23 @@ _GO_FIELDS: Final = {
     "advertiseclienturls": "advertise-client-urls",
     "advertisepeerurls": "initial-advertise-peer-urls",
 }
-"""The key of etcd's manual for each such field."""
+"""The documented key for each undocumented Go struct field."""
 
 
 class Entry(NamedTuple):
-    """One key of a file."""
+    """One key in the configuration file."""
 
     name: str
-    """The key as it is written, after its section."""
+    """The key as written, prefixed with its section."""
     value: object
     flag: str | None
-    """None if etcd does not know the key."""
+    """The corresponding flag, or None if etcd does not know the key."""
     place: str = ""
-    """The place where the key belongs, if it is in another one. etcd ignores it here without a word."""
+    """The correct location of a misplaced key, otherwise empty. etcd silently ignores misplaced keys."""
 
 
 def entries(document: object) -> Iterator[Entry]:
-    """Yield the keys of a parsed file. Raise `ConfigurationError`, which does not name the file."""
+    """Yield the keys of a parsed file. Raise `ConfigurationError`, without the file name, if it is invalid."""
     for name, value in _mapping(document, "the top level").items():
         key = name.casefold()
         if key in _SECTIONS:
@@ -87,7 +87,7 @@ def entries(document: object) -> Iterator[Entry]:
 def _at_top(name: str, value: object) -> Entry:
     key = name.casefold()
     flag = flag_named(key.replace("catch-up", "catchup"))
-    # etcd reads the key that skips a check at the top level only with `experimental-`.
+    # At the top level, etcd reads peer-skip-client-san-verification only with the `experimental-` prefix.
     is_misplaced = key in (*CLIENT_TLS, *PEER_TLS, f"peer-{_SKIP}") or (flag is None and key in _PLACES)
     return Entry(name, value, flag, _PLACES[key] if is_misplaced else "")
 
@@ -112,9 +112,9 @@ def _of_discovery(name: str, section: Mapping[str, object]) -> Iterator[Entry]:
 
 
 def _is_set(value: object) -> bool:
-    """Return whether a value differs from Go's zero, which programs write for each field that they leave out."""
+    """Return whether a value differs from Go's zero value, which config generators write for unset fields."""
     if isinstance(value, dict):
-        # The members of a set are keys with an empty mapping.
+        # Go serializes a set as keys with empty mappings.
         return any(each == {} or bool(each) for each in value.values()) and value.keys() != {"*"}
     return bool(value)
 

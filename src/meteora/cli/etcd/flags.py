@@ -1,7 +1,7 @@
-"""All flags of etcd 3.4 to 3.7, by what a node does with them.
+"""All flags of etcd 3.4 to 3.7, grouped by how a node handles them.
 
-Rule: a flag about security means the same as in etcd, or stops the start. Such a flag, or one about durability, is
-ignored only if a node is at least as safe without it.
+A security flag either has the same meaning as in etcd or fails startup. As an exception, a security or durability flag
+may be ignored if the node is at least as safe without it.
 """
 
 import re
@@ -10,7 +10,9 @@ from typing import Final, NamedTuple
 CONFIG_FILE: Final = "config-file"
 
 WAL_DIRECTORY: Final = "wal-dir"
-"""Where a swap reads and bars etcd's log. A node's own log is in the data directory."""
+"""Location of etcd's WAL, which an in-place migration reads and fences off. A node keeps its own log in the data
+directory.
+"""
 
 FEATURE_GATES: Final = "feature-gates"
 LOG_OUTPUTS: Final = "log-outputs"
@@ -51,7 +53,7 @@ AS_GIVEN: Final = {
         )
     },
 }
-"""Flags whose values a node takes as they are, with the keys of its settings."""
+"""Setting keys for the flags whose values are used unchanged."""
 
 CONVERTED: Final = {
     "auth-token-ttl": "auth-token-ttl-seconds",
@@ -76,19 +78,19 @@ CONVERTED: Final = {
     "log-level": "log-level",
     "log-format": "log-format",
 }
-"""The same for flags with another unit or syntax."""
+"""Setting keys for the flags whose unit or syntax must be converted."""
 
 
 class Refusal(NamedTuple):
-    """Why a node does not start with a flag."""
+    """The reason that a flag is rejected at startup."""
 
     reason: str
     harmless: str = ""
-    """A regular expression for the values that ask for nothing."""
+    """A regular expression for values that are accepted because they leave the feature off."""
 
 
 DISCOVERY: Final = ("discovery", "discovery-srv", "discovery-endpoints")
-"""Flags that etcd reads only at a member's first start. A node ignores them if it has data, and else refuses them."""
+"""Flags that etcd reads only at a member's first start. A node with data ignores them; a new node rejects them."""
 
 _NO_REVOCATION: Final = Refusal(
     "revocation lists are not checked: restrict the allowed certificate names, or replace the CA"
@@ -138,7 +140,7 @@ OBSOLETE: Final = (
     *("config", "force", "max-result-buffer", "max-retry-attempts", "retry-interval", "snapshot", "v", "vv"),
     *("peer-election-timeout", "peer-heartbeat-interval"),
 )
-"""Flags that etcd itself ignores. They take any value, but only after `=`."""
+"""Flags that etcd itself ignores. They accept any value, but only after `=`."""
 
 IGNORED: Final = (
     *_IGNORED_SWITCHES,
@@ -151,7 +153,7 @@ IGNORED: Final = (
     *(f"grpc-keepalive-{part}" for part in ("interval", "min-time", "timeout")),
     *(f"proxy-{part}-timeout" for part in ("dial", "read", "write")),
     "bootstrap-defrag-threshold-megabytes",
-    "client-cert-file",  # With these two, etcd's gateway calls its own gRPC server.
+    "client-cert-file",  # etcd's gateway uses this pair to call its own gRPC server.
     "client-key-file",
     "compact-hash-check-time",  # Members compare their states each second.
     "compaction-batch-limit",
@@ -174,7 +176,7 @@ IGNORED: Final = (
     "proxy-refresh-interval",
     "raft-read-timeout",
     "raft-write-timeout",
-    "self-signed-cert-validity",  # Those of a node last a year, etcd's least, and are renewed.
+    "self-signed-cert-validity",  # Generated certificates last a year (etcd's minimum) and are renewed.
     "snapshot-count",
     "v2-deprecation",
     "warning-apply-duration",
@@ -188,15 +190,15 @@ SWITCHES: Final = frozenset(
         *("enable-grpc-gateway", "force-new-cluster", "peer-skip-client-san-verification"),
     }
 )
-"""Flags that are true without a value, and take one only after `=`."""
+"""Boolean flags. They are true without a value, and accept a value only after `=`."""
 
 FLAGS: Final = frozenset({CONFIG_FILE, *WITHOUT_SETTING, *AS_GIVEN, *CONVERTED, *REFUSED, *IGNORED})
 
 
 def flag_named(name: str) -> str | None:
-    """Return the flag of a name, with or without `experimental-`; None if it is none.
+    """Return the flag for a name, ignoring an `experimental-` prefix, or None if the name is unknown.
 
-    etcd has never had that prefix on a flag that names certificates or listeners, and so ignores such a variable.
+    The prefix is invalid on certificate and listener flags: etcd never had it there, and ignores such variables.
     """
     flag = name.removeprefix("experimental-")
     is_stable = flag in (*CLIENT_TLS, *PEER_TLS) or flag.startswith("listen-")

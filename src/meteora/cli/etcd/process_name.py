@@ -1,6 +1,7 @@
-"""Lets a node that a link named etcd has started look like etcd in the list of processes.
+"""Process renaming, so that a node started through a link named etcd appears as etcd in the process list.
 
-The system puts the path of Python before a script's own. Installers find and stop their server by `pgrep -f ^etcd`.
+A script's command line normally starts with the interpreter's path, but installers find and stop their server with
+`pgrep -f ^etcd`.
 """
 
 import ctypes
@@ -11,11 +12,11 @@ from pathlib import Path
 from typing import Final
 
 _ARGUMENTS: Final = slice(45, 47)
-"""The fields of /proc/self/stat, counted after the name, with the addresses of the command line and of its end."""
+"""The `arg_start` and `arg_end` fields of /proc/self/stat, indexed from after the process name."""
 
 
 def show_as_etcd(arguments: Sequence[str]) -> None:
-    """Overwrite the command line of this process, if the system says where it is. Python works on a copy."""
+    """Overwrite this process's command line, if /proc exposes its address. Python keeps its own copy."""
     line = b"\x00".join(map(os.fsencode, ("etcd", *arguments)))
     with suppress(OSError, ValueError):
         begin, end = map(int, Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[_ARGUMENTS])

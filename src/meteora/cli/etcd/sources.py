@@ -1,6 +1,7 @@
 """etcd's flags from its three sources: the command line, the environment, and a YAML file.
 
-As in etcd, a file replaces the other two, and a flag must not be set by both of those. An empty value counts as none.
+As in etcd, a file replaces the other two sources, and a flag must not be set both on the command line and in the
+environment. An empty value is treated as unset.
 """
 
 from collections.abc import Mapping, Sequence
@@ -17,20 +18,23 @@ HELP: Final = "help"
 VERSION: Final = "version"
 
 TRUTHS: Final = {"true": "true", "t": "true", "1": "true", "false": "false", "f": "false", "0": "false"}
-"""Go's words for booleans."""
+"""Boolean spellings that Go accepts, in lower case."""
 
 
 class Given(NamedTuple):
     """The flags that a user has set."""
 
     values: dict[str, str]
-    """By flag, without `experimental-`. A switch is `true` or `false`."""
+    """Values keyed by flag name, without `experimental-`. Booleans are `true` or `false`."""
     warnings: list[str]
     file: Path | None = None
 
 
 def parse_arguments(arguments: Sequence[str]) -> dict[str, str]:
-    """Return the values on a command line as Go reads it, with `HELP` or `VERSION`. Raise `ConfigurationError`."""
+    """Parse a command line like Go's flag package. Raise `ConfigurationError` if it is invalid.
+
+    If `HELP` or `VERSION` is given, return only that flag.
+    """
     values: dict[str, str] = {}
     words = iter(arguments)
     for word in words:
@@ -55,7 +59,7 @@ def parse_arguments(arguments: Sequence[str]) -> dict[str, str]:
 
 
 def gather(arguments: Mapping[str, str], environment: Mapping[str, str]) -> Given:
-    """Return the flags that count, of those on the command line and all others. Raise `ConfigurationError`."""
+    """Return the effective flags from all three sources. Raise `ConfigurationError` if they are invalid."""
     variables = {name.removeprefix("\ufeff"): without_traces_of_files(value) for name, value in environment.items()}
     variables = {name: value for name, value in sorted(variables.items()) if name.startswith("ETCD_") and value}
     flags = {name: flag for name in variables if (flag := flag_of_variable(name))}
@@ -86,14 +90,14 @@ def _checked(flag: str, value: str, name: str) -> str:
 
 
 def _set(values: Mapping[str, str]) -> dict[str, str]:
-    """Return the flags that are not empty. Raise `ConfigurationError` for one to which etcd gives a meaning then."""
+    """Return the non-empty flags. Raise `ConfigurationError` for an empty --auth-token, which is special in etcd."""
     if values.get("auth-token") == "":
         raise ConfigurationError("an empty --auth-token, which turns logins off, is not supported: leave the flag out")
     return {flag: value for flag, value in values.items() if value}
 
 
 def _read_file(path: Path) -> Given:
-    from meteora.cli.etcd.yaml_file import documents_in  # noqa: PLC0415  no other command should wait for it to load
+    from meteora.cli.etcd.yaml_file import documents_in  # noqa: PLC0415  slow import
 
     document, *others = documents_in(path)
     try:
@@ -119,14 +123,14 @@ def _values(found: Sequence[Entry]) -> dict[str, str]:
         if values.setdefault(flag, text) != text:
             raise ConfigurationError(f"{name} is set twice, in different spellings: remove one")
     for name, value, flag, place in found:
-        # etcd ignores such a key without a word, and the node would be less secure than its file says.
+        # etcd silently ignores a misplaced key, which would leave the node less secure than the user intended.
         if place and value and values.get(flag or "", "") in {"", "false"}:
             raise ConfigurationError(f"{name} has no effect there: it belongs in {place}")
     return _set(values)
 
 
 def _text(value: object, place: str, *, is_exact: bool = False) -> str:
-    """Return a value of a file as a flag would have it. With `is_exact`, each name of a list must stay as it is."""
+    """Convert a YAML value to flag syntax. With `is_exact`, keep whitespace and reject ambiguous list items."""
     match value:
         case None:
             return ""

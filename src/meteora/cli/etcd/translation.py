@@ -1,4 +1,4 @@
-"""From etcd's flags to the settings of a node, as the options of `meteora start` would give them."""
+"""Translation of etcd's flags into `meteora start` options."""
 
 import math
 import re
@@ -39,7 +39,7 @@ _STANDARD_ERROR: Final = ("default", "stderr", "/dev/stderr")
 _OTHER_STREAMS: Final = ("stdout", "/dev/stdout", "systemd/journal")
 
 _HIGHEST: Final = {"max-request-bytes": HIGHEST_MAX_REQUEST_BYTES, "max-txn-ops": HIGHEST_MAX_TXN_OPS}
-"""Limits that etcd lets operators raise at will. A higher value counts as this one."""
+"""Caps for limits that are unbounded in etcd. Higher values are clamped."""
 
 _LOG_LEVELS: Final = {"warn": "warning", "dpanic": "error", "panic": "error", "fatal": "error"}
 
@@ -48,16 +48,16 @@ _Settings = Iterator[tuple[str, object]]
 
 
 class Translation(NamedTuple):
-    """Settings of a node by their keys, as text."""
+    """Node settings as strings, keyed by option name."""
 
     given: dict[str, str]
     defaults: dict[str, str]
-    """etcd's defaults. They count where Meteora's own variables are silent, too."""
+    """etcd's defaults, used when neither etcd's flags nor Meteora's own configuration set a value."""
     warnings: list[str]
 
 
 def translate(flags: Flags) -> Translation:
-    """Return the settings for etcd's flags. Raise `ConfigurationError` for a wrong flag, or one that is refused."""
+    """Return the settings for etcd's flags. Raise `ConfigurationError` for an invalid or unsupported flag."""
     _ensure_none_refused(flags)
     ignored = ", ".join(f"--{flag}" for flag in flags if flag in {*IGNORED, *REFUSED})
     warnings = [f"these etcd flags have no effect in Meteora: {ignored}"] if ignored else []
@@ -79,13 +79,13 @@ def translate(flags: Flags) -> Translation:
 
 
 def in_terms_of_etcd(message: str) -> str:
-    """Return a message about a node's options with etcd's flags in their place."""
+    """Replace Meteora's option names in a message with the corresponding etcd flags."""
     flags = {key: flag for flag, key in reversed({**AS_GIVEN, **CONVERTED}.items())}
     return re.sub(r"(?<=--)[a-z-]+", lambda key: flags.get(key[0], key[0]), message)
 
 
 def migration_blockers(flags: Flags, environment: Mapping[str, str]) -> Iterator[str]:
-    """Yield the settings with which a node starts, but an in-place migration loses data. Each names its fix."""
+    """Yield a message, with a fix, for each setting that allows startup but loses data in an in-place migration."""
     if flags.get("enable-v2") == "true":
         yield (
             "--enable-v2 is set, but Meteora has no v2 API and migrates no v2 keys: move those clients and keys to "
@@ -122,14 +122,14 @@ def _gates(flags: Flags) -> dict[str, bool]:
 
 def _ensure_none_refused(flags: Flags) -> None:
     for flag, (reason, harmless) in REFUSED.items():
-        # A member may name its one certificate for both uses.
+        # Allow --peer-client-* if it names the same file as the corresponding --peer-* flag.
         is_repeated = flag.startswith("peer-client-") and flags.get(flag) == flags.get(flag.replace("client-", ""))
         if flag in flags and not is_repeated and not re.fullmatch(harmless, flags[flag]):
             raise ConfigurationError(f"--{flag} is not supported: {reason}")
 
 
 def _differences(flags: Flags) -> Iterator[str]:
-    """Yield a warning for each flag that gets something else than it asks for."""
+    """Yield a warning for each flag that behaves differently than in etcd."""
     if _jwt_options(flags):
         yield "--auth-token selects JWTs, but this node issues its own tokens, valid for the ttl after their last use"
     if WAL_DIRECTORY in flags:
@@ -163,7 +163,7 @@ def _defaults(flags: Flags) -> dict[str, str]:
 
 
 def _own_peer_urls(flags: Flags) -> list[Url]:
-    """Return the URLs that this node may advertise, first those in the list of members; none for the default."""
+    """Return this node's candidate peer URLs, those in --initial-cluster first. Empty means use the default."""
     listed = _members(flags).get(flags.get("name", "default"), [])
     urls = _urls(flags, "initial-advertise-peer-urls") or listed
     if not urls and any(not url.address.port for url in _urls(flags, "listen-peer-urls")):
@@ -171,17 +171,17 @@ def _own_peer_urls(flags: Flags) -> list[Url]:
     urls = sorted(urls, key=lambda url: (url not in listed, url))
     listened = _urls(flags, "listen-peer-urls")
     if listened and all(url.is_tls for url in listened):
-        # The flags of the first start may be from before TLS was turned on.
+        # The --initial-* flags may date from before TLS was enabled.
         return [url._replace(is_tls=True) for url in urls]
     return urls
 
 
 def _members(flags: Flags) -> dict[str, list[Url]]:
-    """Return the peer URLs of each member of --initial-cluster, in one order however they were listed."""
+    """Return the sorted peer URLs of each member in --initial-cluster."""
     members: dict[str, list[Url]] = {}
     for entry in _items(flags, "initial-cluster"):
         name, _, url = entry.rpartition("=")
-        # `member add` lists those that have not started without a name.
+        # `etcdctl member add` lists unstarted members without a name.
         members.setdefault(name.strip() or url, []).append(_url("initial-cluster", url))
     return {name: sorted(urls) for name, urls in members.items()}
 
@@ -190,17 +190,17 @@ def _addresses(flags: Flags, peer_urls: list[Url]) -> _Settings:
     if peer_urls:
         yield "advertise-peer-url", peer_urls[0]
     if not flags.keys().isdisjoint(DISCOVERY):
-        # A member that has lost its data must not found a cluster of its own.
+        # A member that has lost its data must not bootstrap a new cluster.
         yield "initial-cluster-state", "existing"
     members = _members(flags)
     is_alone = members.keys() == {flags.get("name", "default")} or members == {"default": [parse_url(_PEER_URL)]}
     if members and not is_alone:
-        # The first node of the list founds the cluster, and etcd's members may each have another order.
+        # Sort the list: its first node bootstraps the cluster, and etcd allows a different order on each member.
         yield "initial-cluster", ",".join(sorted(str(urls[0].address) for urls in members.values()))
 
 
 def _unused_tls(flags: Flags, peer_urls: list[Url]) -> dict[str, str]:
-    """Return the flags of TLS without an effect, with the reasons. The scheme of a URL decides whether it has TLS."""
+    """Return the TLS flags that have no effect, with reasons. A URL's scheme determines whether it uses TLS."""
     listened = ("listen-client-urls", "listen-client-http-urls", "listen-metrics-urls")
     clients = [url for flag in listened for url in _urls(flags, flag)]
     peers = [*_urls(flags, "listen-peer-urls"), *peer_urls[:1]]
@@ -218,7 +218,7 @@ def _access(flags: Flags) -> _Settings:
         yield "cert-users", "true"
     if flags.get("enable-grpc-gateway") == "false":
         yield "no-http-api", "true"
-    # etcd takes its default for an invalid cost. Here a lower cost than that gets the default, too.
+    # etcd falls back to its default for an invalid cost. Meteora also does so for a cost below that default.
     if BCRYPT_COST.minimum <= (cost := _number(flags, "bcrypt-cost")) <= BCRYPT_COST.maximum:
         yield "bcrypt-cost", cost
     if "peer-cert-file" in flags:
@@ -235,7 +235,10 @@ def _access(flags: Flags) -> _Settings:
 
 
 def _jwt_options(flags: Flags) -> dict[str, str]:
-    """Return the options of --auth-token; none for simple tokens. Raise `ConfigurationError` unless etcd would sign."""
+    """Return the JWT options in --auth-token, or an empty dict for simple tokens.
+
+    Raise `ConfigurationError` if the value is malformed or has no signing key.
+    """
     kind, *items = flags.get("auth-token", "simple").split(",")
     if kind == "simple":
         return {}
@@ -260,7 +263,7 @@ def _limits(flags: Flags) -> _Settings:
     if "max-request-bytes" in flags:
         yield "max-request-bytes", min(_number(flags, "max-request-bytes"), HIGHEST_MAX_REQUEST_BYTES)
     if "max-txn-ops" in flags:
-        # Meteora's own client needs the default.
+        # Meteora's own client needs at least the default.
         yield "max-txn-ops", min(max(_number(flags, "max-txn-ops"), DEFAULT_MAX_TXN_OPS), HIGHEST_MAX_TXN_OPS)
 
 
@@ -282,7 +285,7 @@ def _storage(flags: Flags) -> _Settings:
         if count := flags[retention].lstrip("0"):
             yield "history", f"{count}{'rev' if mode == 'revision' else 'h'}"
     elif (seconds := _seconds(flags, retention)) and mode == "revision":
-        # etcd takes the nanoseconds of a duration as a number of revisions.
+        # In revision mode, etcd interprets a duration's nanoseconds as a revision count.
         yield "history", f"{math.ceil(seconds * 1e9)}rev"
     elif seconds:
         yield "history", flags[retention] if seconds >= 1 else "1s"

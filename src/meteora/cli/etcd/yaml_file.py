@@ -1,4 +1,7 @@
-"""YAML as etcd reads it. Go's library is a port of libyaml, so both allow tabs between tokens, and so all of JSON."""
+"""An etcd-compatible YAML loader.
+
+Go's YAML library is a port of libyaml. Both allow tabs between tokens, so they also accept JSON.
+"""
 
 import re
 from pathlib import Path
@@ -11,7 +14,7 @@ from meteora.errors import ConfigurationError
 from meteora.text_files import read_text
 
 MAX_DEPTH: Final = 100
-"""Lists and mappings within one another. libyaml's binding would overflow its stack with some thousands."""
+"""Maximum nesting depth. The libyaml binding overflows its stack at a few thousand levels."""
 
 _SCALARS: Final = {
     "null": r"~|null|Null|NULL|",
@@ -20,12 +23,14 @@ _SCALARS: Final = {
     "int": r"[-+]?(0x[0-9a-fA-F_]+|0[0-7_]*|[1-9][0-9_]*)",
     "float": r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?",
 }
-"""The types of values without quotes. Unlike PyYAML, Go has `y`, `n` and `8e9`, and takes dates and `12:30` as text."""
+"""Type patterns for unquoted scalars. Unlike PyYAML, Go recognizes `y`, `n` and `8e9`, and treats dates and `12:30` as
+strings.
+"""
 
 
 # PyYAML lacks libyaml only if it was built from source without it.
 class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[misc]
-    """A safe loader with the types of `_SCALARS`."""
+    """A safe loader that resolves scalar types with `_SCALARS`."""
 
     bool_values = yaml.SafeLoader.bool_values | {"y": True, "n": False}
     yaml_implicit_resolvers = {  # noqa: RUF012  PyYAML declares it
@@ -34,7 +39,7 @@ class _Loader(getattr(yaml, "CSafeLoader", yaml.SafeLoader)):  # type: ignore[mi
 
 
 def documents_in(path: Path) -> list[object]:
-    """Return the documents of a file; one that is None for an empty file. Raise `ConfigurationError`."""
+    """Return a file's YAML documents, or `[None]` if it is empty. Raise `ConfigurationError` if it is invalid."""
     text = read_text(path, MAX_FILE_BYTES)
     try:
         _ensure_shallow(text)
@@ -43,7 +48,7 @@ def documents_in(path: Path) -> list[object]:
         line = "" if error.problem_mark is None else f":{error.problem_mark.line + 1}"
         raise ConfigurationError(f"{path}{line}: this is not YAML: {error.problem}") from None
     except (yaml.YAMLError, ValueError, LookupError, AttributeError, RecursionError) as error:
-        # Values that don't fit their tags, and long chains of merges, raise no `YAMLError`.
+        # Values that don't match their tags and long merge chains raise errors other than `YAMLError`.
         raise ConfigurationError(f"{path} is not YAML: {error}") from None
 
 
