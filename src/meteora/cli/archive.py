@@ -114,7 +114,7 @@ def _write_timeline(coverage: "Coverage", *, is_alone: bool) -> None:
     timeline = coverage.timeline
     cluster, files, size_bytes = f"{timeline.cluster_id:016x}", len(timeline.sizes), sum(timeline.sizes.values())
     write_result(
-        f"cluster {cluster}: {files:,} files, {size_bytes:,} bytes",
+        f"cluster {cluster}: {files:,} file{'s' * (files != 1)}, {size_bytes:,} bytes",
         timeline=timeline.folder,
         cluster_id=cluster,
         files=files,

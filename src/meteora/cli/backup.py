@@ -18,7 +18,7 @@ from meteora.cli.files import dash_for_stdout, replaced
 from meteora.cli.help_text import examples
 from meteora.cli.node_options import with_options_of
 from meteora.cli.node_settings import checked
-from meteora.cli.output import progress, warn, with_output_format, write_line, write_output, write_result
+from meteora.cli.output import plural, progress, warn, with_output_format, write_line, write_output, write_result
 from meteora.cli.past import UnlessArchive, target_of, with_archive, with_moment
 from meteora.cli.standard_input import standard_input
 from meteora.config import SETTINGS, NodeConfig
@@ -233,7 +233,7 @@ def _refuse_if_in_use(source: BufferedReader) -> None:
 
 def _summary_of_etcd(found: "Contents | Checked", **first_count: int) -> _Summary:
     counts = {**first_count, "lease": found.leases, "user": found.users, "role": found.roles}
-    first, leases, users, roles = (f"{count} {noun}{'' if count == 1 else 's'}" for noun, count in counts.items())
+    first, leases, users, roles = (plural(count, noun) for noun, count in counts.items())
     counted = f"{first}, {leases}, {users} and {roles}"
     auth = _auth_text(is_enabled=found.is_auth_enabled)
     fields = {"format": "etcd", "revision": found.revision, "auth_enabled": found.is_auth_enabled}
@@ -265,7 +265,7 @@ def _write_advice(contents: "Contents", config: NodeConfig) -> None:
         )
     write_line(f"Or, without etcd's flags, and with -p on the other nodes: {_start_command(config)}")
     if contents.orphans:
-        warn(f"{contents.orphans} keys name leases that the snapshot lacks: as in etcd, they stay until deleted")
+        warn(f"the lease is missing for {plural(contents.orphans, 'key')}: as in etcd, such keys stay until deleted")
     if contents.is_auth_enabled and not contents.has_root_password:
         warn("root has no password and can only log in with a certificate, on a node with --cert-users")
 
@@ -302,8 +302,8 @@ def _summary(read: "Read") -> _Summary:
     header, summary, members, is_auth_enabled, _ = read
     known = ", ".join(f"{each} at {member.raft_address}" for each, member in members.by_id.items())
     text = (
-        f"{summary.records} records as of entry {summary.index} of term {summary.term}; {header}, with "
-        f"the members {known}; {_auth_text(is_enabled=is_auth_enabled)}"
+        f"{plural(summary.records, 'record')} as of entry {summary.index} of term {summary.term}; {header}, with "
+        f"the member{'s' * (len(members.by_id) != 1)} {known}; {_auth_text(is_enabled=is_auth_enabled)}"
     )
     listed = [{"id": each, "raft_address": member.raft_address} for each, member in members.by_id.items()]
     fields = {**asdict(summary), **asdict(header), "members": listed, "auth_enabled": is_auth_enabled}

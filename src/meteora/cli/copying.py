@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import click
 
 from meteora.cli.exit_status import SUCCESS
-from meteora.cli.output import warn, write_result
+from meteora.cli.output import plural, warn, write_result
 from meteora.cli.parameters import TEXT, Location
 from meteora.cli.passwords import password_of
 from meteora.errors import RequestError, Unauthenticated
@@ -117,7 +117,7 @@ async def _copy(source: "EtcdStore", target_store: "EtcdStore", target: Any) -> 
     finally:
         await source.close()
         await target_store.close()
-    click.echo(f"compared {copier.compared_keys} keys: the copy equals the source", err=True)
+    click.echo(f"compared {plural(copier.compared_keys, 'key')}: the copy equals the source", err=True)
     write_result(f"the last revision copied is {revision}", last_revision=revision)
     return SUCCESS
 
@@ -132,7 +132,7 @@ def _stop(stopped: asyncio.Event) -> None:
 
 def _show_begin(copied: "Copied") -> None:
     write_result(
-        f"copied {copied.keys} keys and {copied.leases} leases at revision {copied.revision}",
+        f"copied {plural(copied.keys, 'key')} and {plural(copied.leases, 'lease')} at revision {copied.revision}",
         keys=copied.keys,
         leases=copied.leases,
         revision=copied.revision,

@@ -9,7 +9,7 @@ import click
 
 from meteora.cli.exit_status import FAILED, SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.output import wants_json, warn, with_output_format, write_json, write_line, write_result
+from meteora.cli.output import plural, wants_json, warn, with_output_format, write_json, write_line, write_result
 from meteora.cli.parameters import DataLocation, EnvironmentOption
 
 if TYPE_CHECKING:
@@ -49,8 +49,9 @@ def write_first_revision(revision: int, **more_json: str) -> None:
         )
     ahead_seconds = seconds_ahead(revision)
     if ahead_seconds > 0:
+        minutes = plural(math.ceil(ahead_seconds / 60), "minute")
         write_line(
-            f"That is ahead of the clock: another restore or recovery within {math.ceil(ahead_seconds / 60)} minutes "
+            f"That is ahead of the clock: another restore or recovery within {minutes} "
             "may need --bump-revision to get above it."
         )
 
@@ -69,8 +70,9 @@ def verify(data_directory: Path) -> int:
 
     raise_limit()
     read = read_all(data_directory, lambda damage: write_result(damage, damage=damage))
-    what = f"{read.entries} entries, {read.keys} keys and {read.sessions} sessions are readable"
-    write_result(f"{what}: {'no damage' if not read.damages else f'{read.damages} damages'}", **read._asdict())
+    entries = plural(read.entries, "entry", "entries")
+    what = f"{entries}, {plural(read.keys, 'key')} and {plural(read.sessions, 'session')} are readable"
+    write_result(f"{what}: {plural(read.damages, 'problem') if read.damages else 'no corruption'}", **read._asdict())
     return FAILED if read.damages else SUCCESS
 
 

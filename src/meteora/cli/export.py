@@ -18,7 +18,7 @@ from meteora.cli.files import dash_for_stdout, replaced
 from meteora.cli.help_text import examples
 from meteora.cli.json_lines import MAX_LINE_BYTES, decode_pair, encode_pair
 from meteora.cli.line_stream import LineStream
-from meteora.cli.output import progress, warn, with_output_format, write_output, write_result
+from meteora.cli.output import plural, progress, warn, with_output_format, write_output, write_result
 from meteora.cli.past import archived_pairs, selecting, with_archive, with_moment
 from meteora.cli.standard_input import NAME, standard_input
 from meteora.durations import transfer_seconds
@@ -204,7 +204,7 @@ async def import_(client: "AsyncClient", file: Path, is_quiet: bool, etcd: Etcd 
                 show(lines.read_bytes, size_bytes)
         finally:
             await puts.finish()
-    write_result(f"{puts.done_lines} lines were put", lines=puts.done_lines)
+    write_result(f"imported {plural(puts.done_lines, 'line')}", lines=puts.done_lines)
     return SUCCESS
 
 

@@ -11,7 +11,7 @@ import click
 from meteora.cli.connection import with_client
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
-from meteora.cli.output import wants_json, warn, with_output_format, write_json, write_line, write_result
+from meteora.cli.output import plural, wants_json, warn, with_output_format, write_json, write_line, write_result
 from meteora.cli.parameters import TEXT
 from meteora.cli.past import REVISION, or_from_archive, selecting, target_of, with_archive
 from meteora.cli.standard_input import is_terminal, standard_input
@@ -172,7 +172,7 @@ def _undo_by_key(client: "Client", plan: "UndoPlan", archived: "ArchiveUndo | No
     for key, reason in kept.items():
         write_result(f"skip   {readable_key(key)} ({reason})", action="skipped", key=key, reason=reason)
     if kept:
-        raise click.ClickException(f"only {len(values) - len(kept)} of {len(values)} keys are back")
+        raise click.ClickException(f"reverted only {len(values) - len(kept)} of {plural(len(values), 'key')}")
     write_line("Done, key by key.")
 
 
@@ -192,7 +192,7 @@ def _line(step: "UndoStep") -> str:
     key = readable_key(step.key)
     if step.action in _WHY_SKIPPED:
         return f"skip   {key} ({_WHY_SKIPPED[step.action]})"
-    return f"delete {key}" if step.action == "delete" else f"{step.action} {key} ({step.value_bytes} bytes)"
+    return f"delete {key}" if step.action == "delete" else f"{step.action} {key} ({plural(step.value_bytes, 'byte')})"
 
 
 def _summary(plan: "UndoPlan", counts: Counter[Any]) -> str:

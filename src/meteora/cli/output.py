@@ -64,6 +64,11 @@ def progress(label: str, *, is_quiet: bool) -> Iterator[Show]:
         bar.update(max((bar.length or 1) - bar.pos, 0))
 
 
+def plural(count: int, noun: str, irregular: str = "") -> str:
+    """Return a count with its noun, such as `1 key` or `2 keys`. `irregular` overrides the plural form."""
+    return f"{count} {noun if count == 1 else irregular or noun + 's'}"
+
+
 def table(rows: Sequence[Sequence[str]]) -> str:
     """Return rows as lines with aligned columns."""
     cells = [list(map(printable, row)) for row in rows]
