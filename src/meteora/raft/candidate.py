@@ -65,7 +65,7 @@ class Candidate:
             case MessageKind.TIMEOUT_NOW if self.is_pre_vote:
                 self._raft.campaign(pre_vote=False, context=TRANSFER)
             case MessageKind.PROPOSE:
-                raise ProposalDropped("an election is under way")
+                raise ProposalDropped("an election is in progress")
             case _:
                 pass  # Late answers, and requests that need a leader.
 

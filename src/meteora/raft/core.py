@@ -73,9 +73,12 @@ class Settings:
     message from a leader."""
 
     def __post_init__(self) -> None:
-        ensure(1 <= self.heartbeat_ticks < self.election_ticks, "a leader must be heard within an election timeout")
+        ensure(
+            1 <= self.heartbeat_ticks < self.election_ticks,
+            "the heartbeat interval must be at least one tick, and shorter than an election timeout",
+        )
         lasts = self.heartbeat_ticks < self.election_ticks // 2
-        ensure(lasts or not self.lease_reads, "a lease, of half an election timeout, must outlast a heartbeat")
+        ensure(lasts or not self.lease_reads, "a lease (half an election timeout) must outlast a heartbeat interval")
 
 
 class Raft:
@@ -91,7 +94,7 @@ class Raft:
         settings: Settings,
         random_below: Callable[[int], int],
     ) -> None:
-        ensure(node_id != NOBODY, "0 is no node's id")
+        ensure(node_id != NOBODY, "0 is not a valid node id")
         self.node_id = node_id
         self.log = log
         self.term = hard_state.term

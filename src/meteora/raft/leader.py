@@ -140,11 +140,11 @@ class Leader:
         Raise `ProposalDropped` if this leader accepts no proposals now; then no entry was appended.
         """
         if self.transferee:
-            raise ProposalDropped(f"leadership is being handed to n{self.transferee}")
+            raise ProposalDropped(f"leadership is being transferred to n{self.transferee}")
         size_bytes = sum(len(entry.data) for entry in entries)
         # A first proposal is accepted in any size. Otherwise, large ones would never be.
         if self._uncommitted_bytes and self._uncommitted_bytes + size_bytes > self._raft.settings.max_uncommitted_bytes:
-            raise ProposalDropped("too many bytes wait to be committed")
+            raise ProposalDropped("too many bytes are waiting to be committed")
         self._append(self._checked(entries))
         self.replication.broadcast_append()
 
@@ -173,7 +173,9 @@ class Leader:
     def check_conf_change(self, change: ConfChange) -> None:
         """Raise `InvalidConfChange` unless the change is possible now, or `ChangePending` if it may be later."""
         if self.has_pending_change:
-            raise ChangePending(f"another change may be under way: entry {self._pending_conf_index} is not applied yet")
+            raise ChangePending(
+                f"another change may be in progress: entry {self._pending_conf_index} is not applied yet"
+            )
         self._raft.configuration.after(change)
 
     def _append(self, entries: Sequence[Entry]) -> None:

@@ -45,7 +45,7 @@ class Log:
         )
         ensure(
             reader.first_index() <= applied + 1,
-            f"entries {applied + 1} to {reader.first_index() - 1} are cut off, but not applied",
+            f"entries {applied + 1} to {reader.first_index() - 1} are compacted, but not applied",
         )
         self._reader = reader
         self._must_settle = must_settle
@@ -91,7 +91,7 @@ class Log:
         if self._snapshot is None:
             return self._reader.term(index)
         if index < self._snapshot.index:
-            raise Compacted(f"the term at {index}, before a snapshot at {self._snapshot.index}")
+            raise Compacted(f"the term at {index} is compacted by a snapshot at {self._snapshot.index}")
         return self._snapshot.term
 
     def matches(self, index: int, term: int) -> bool:
@@ -112,11 +112,11 @@ class Log:
         Return None if the first of them is not in memory. Raise `Compacted` if low < first_index.
         """
         is_here = low < high <= self.last_index + 1
-        ensure(is_here, "entries [{}, {}) of a log that ends at {}", low, high, self.last_index)
+        ensure(is_here, "invalid range [{}, {}) for a log that ends at {}", low, high, self.last_index)
         if low >= self._offset:
             return _limited(self._unstable[low - self._offset : high - self._offset], max_bytes)
         if self._snapshot is not None:
-            raise Compacted(f"entries from {low}, before a snapshot at {self._snapshot.index}")
+            raise Compacted(f"entry {low} is compacted by a snapshot at {self._snapshot.index}")
         durable = self._reader.entries(low, min(high, self._offset), max_bytes)
         if durable is None or high <= self._offset or durable[-1].index < self._offset - 1:
             return durable
@@ -211,7 +211,9 @@ class Log:
 
     def restore(self, snapshot: Snapshot) -> None:
         """Restart the log after `snapshot`, which the node will install."""
-        ensure(snapshot.index > self.committed, f"a snapshot at {snapshot.index}, below what is committed: {self!r}")
+        ensure(
+            snapshot.index > self.committed, f"a snapshot at {snapshot.index} is not above the commit index: {self!r}"
+        )
         self._snapshot, self._snapshot_handed_out = snapshot, False
         self._unstable.clear()
         self._unsettled_changes.clear()

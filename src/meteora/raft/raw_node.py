@@ -118,7 +118,7 @@ class RawNode:
         """Process a message from a peer. Raise `ProposalDropped` for a proposal that can't be accepted."""
         # Without `ensure`, which would format each message, entries included, even if all is well.
         if message.sender == self._raft.node_id:
-            raise InvariantViolation(f"a message from this node came back: {message_text(message)}")
+            raise InvariantViolation(f"received a message from this node itself: {message_text(message)}")
         if message.term <= 0 and message.kind not in _WITHOUT_TERM:
             raise InvariantViolation(f"a message without a term: {message_text(message)}")
         self._raft.step(message)
@@ -241,7 +241,7 @@ class RawNode:
 
         After a snapshot, the configuration and the applied index are the snapshot's.
         """
-        ensure(persist is self._persisting, "persisted: not the write that is under way")
+        ensure(persist is self._persisting, "persisted: not the write that is in flight")
         self._persisting = None
         if persist.snapshot is not None:
             self._raft.installed(persist.snapshot)

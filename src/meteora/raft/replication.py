@@ -133,7 +133,10 @@ class Replication:
     def snapshot_started(self, peer: int, snapshot: Snapshot) -> Message | None:
         """Return the message that goes with `snapshot` to a peer that waits for one; None if it does not."""
         raft, progress = self._raft, self.progress.get(peer)
-        ensure(snapshot.index <= raft.log.committed, f"a snapshot at {snapshot.index} of what is not committed: {raft}")
+        ensure(
+            snapshot.index <= raft.log.committed,
+            f"a snapshot at {snapshot.index} includes entries that are not committed: {raft}",
+        )
         if progress is None or progress.state is not ProgressState.SNAPSHOT:
             return None
         progress.snapshot_index = snapshot.index

@@ -164,7 +164,7 @@ class DataDirectory:
 
     def discard_state(self) -> None:
         """Delete log and state of a node that is in no cluster, durably. Raises `OSError`."""
-        ensure(self._identity is None or not self._identity.cluster_id, f"{self._path} is of a member")
+        ensure(self._identity is None or not self._identity.cluster_id, f"{self._path} belongs to a cluster member")
         for path in (*databases(self._path), *self._path.glob(UNFINISHED_RESTORE)):
             shutil.rmtree(path)
         self.end_catch_up()
@@ -290,7 +290,7 @@ class DataDirectory:
 
         The databases must be closed. Afterwards the directory is as new. Raises `DataDirectoryError`.
         """
-        ensure(self._known_identity().removed, f"{self._path} is not of a removed node")
+        ensure(self._known_identity().removed, f"{self._path} does not belong to a removed node")
         return self._set_aside(_REMOVED, now)
 
     def set_damaged_aside(self, now: datetime) -> Path:

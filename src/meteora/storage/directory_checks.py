@@ -50,7 +50,7 @@ def refuse_strangers(path: Path) -> None:
     if strangers:
         more = f" and {len(strangers) - 3} more" if len(strangers) > 3 else ""
         raise DataDirectoryError(
-            f"data directory {path} has things in it that are not Meteora's ({', '.join(strangers[:3])}{more}): choose "
+            f"data directory {path} contains files that are not Meteora's ({', '.join(strangers[:3])}{more}): choose "
             "an empty one with -d"
         )
 
@@ -59,10 +59,10 @@ def refuse_etcd(path: Path) -> None:
     """Raise `DataDirectoryError`, with the commands that move the data, if etcd has its data here. Raise `OSError`."""
     if etcd_files.has_etcd_data(path):
         raise DataDirectoryError(
-            f"data directory {path} has the data of etcd; nothing was changed. To go on with that data, run meteora "
-            "etcd with etcd's flags on every member. To go on with a snapshot instead, save it while etcd runs: "
-            f"`etcdctl snapshot save etcd.db`. Stop etcd, and on every member run `{_hiding(path)}`. Then, on one "
-            f"member only, run `meteora restore etcd.db -d {_quoted(path)}`, and start that member first"
+            f"data directory {path} contains etcd data; nothing was changed. To use that data, run meteora etcd with "
+            "etcd's flags on every member. To use a snapshot instead, save it while etcd is running: `etcdctl "
+            f"snapshot save etcd.db`. Stop etcd, and on every member run `{_hiding(path)}`. Then, on one member only, "
+            f"run `meteora restore etcd.db -d {_quoted(path)}`, and start that member first"
         )
 
 
@@ -90,7 +90,7 @@ def two_stores_error(root: Path) -> DataDirectoryError:
     own = [each.name for each in member_files(root)] + [NESTED] * (root / NESTED).exists()
     of_etcd = [each for each in (etcd_files.SNAPSHOTS, etcd_files.LOG, etcd_files.MARK) if (root / each).exists()]
     return DataDirectoryError(
-        f"data directory {root} has both Meteora's data and etcd's, and this node can't tell which counts. If etcd's "
+        f"data directory {root} has both Meteora's data and etcd's, and this node can't tell which to use. If etcd's "
         f"was restored to replace Meteora's, move {', '.join(own)} out of the directory. If etcd was started here by "
         f"accident, move only {', '.join(of_etcd)} out"
     )
@@ -103,13 +103,13 @@ def refuse_unfinished_reset(lock: DirectoryLock) -> None:
         return
     if lock.layout == NESTED and etcd_files.is_taken_over(root):
         raise DataDirectoryError(
-            f"data directory {root}: {etcd_files.LOG} was deleted or emptied, as for a reset of etcd, but the data is "
-            f"still in {NESTED}. To start without any data, move all contents of member/ out of the directory. To keep "
-            f"the data, delete the file {etcd_files.MARK}"
+            f"data directory {root}: {etcd_files.LOG} was deleted or emptied, as if to reset etcd, but the data is "
+            f"still in {NESTED}. To start without any data, move all contents of member/ out of the directory. To "
+            f"keep the data, delete the file {etcd_files.MARK}"
         )
     if (root / etcd_files.HAS_MEMBER).exists() and not etcd_files.is_taken_over(root):
         raise DataDirectoryError(
-            f"data directory {root}: member/ was deleted or emptied, as for a reset of etcd, but the data is still "
+            f"data directory {root}: member/ was deleted or emptied, as if to reset etcd, but the data is still "
             f"beside it. To start without any data, move {', '.join(own)} out of the directory. To keep the data, "
             f"delete the file {etcd_files.HAS_MEMBER}"
         )
@@ -119,8 +119,7 @@ def refuse_unfinished_restore(path: Path) -> None:
     """Raise `DataDirectoryError` if a restore into the directory has not come to its end; to be asked with its lock."""
     if (path / UNFINISHED_RESTORE).exists() and not (path / "identity").exists():
         raise DataDirectoryError(
-            f"data directory {path}: the restore of a backup into it was not finished: remove what is in it, and "
-            "restore again"
+            f"data directory {path}: a restore into it was not finished: empty the directory, and restore again"
         )
 
 
@@ -131,8 +130,8 @@ def _refuse_foreign(lock: DirectoryLock, identity: Identity | None, node_id: int
         # A restore builds the state before the identity.
         if names and lock.name.name != UNFINISHED_RESTORE:
             raise DirectoryDamaged(
-                f"data directory {path} has {' and '.join(names)} but no identity, so it is not Meteora's, or not "
-                "whole: restore identity from a copy, or choose another directory with -d"
+                f"data directory {path} has {' and '.join(names)} but no identity, so it is incomplete or not "
+                "Meteora's: restore the identity file from a copy, or choose another directory with -d"
             )
     elif node_id not in (0, identity.node_id) and identity.cluster_id:
         raise DataDirectoryError(

@@ -70,8 +70,7 @@ class DirectoryLock:
         try:
             if lock.is_lost():
                 raise DataDirectoryError(
-                    f"data directory {name} was emptied just now, as by a restore into it that failed: start the node "
-                    "again"
+                    f"data directory {name} was emptied just now, possibly by a failed restore: start the node again"
                 )
             lock.sign()
         except BaseException:
@@ -106,8 +105,8 @@ class DirectoryLock:
     def _ensure_in(self, directory: Path) -> None:
         if not self._is_in(directory):
             raise DirectoryMoved(
-                f"{self.name / self.layout} no longer leads to the data directory that this process has locked: a "
-                "volume was mounted or unmounted there, or the directory was moved or emptied. Make the path lead to "
+                f"{self.name / self.layout} no longer points to the data directory that this process has locked: a "
+                "volume was mounted or unmounted there, or the directory was moved or emptied. Point the path to "
                 "this member's latest data, and start again"
             )
 
@@ -142,7 +141,9 @@ def held_anew(name: Path, check: Callable[[Path], None] = lambda _: None) -> Ite
     try:
         lock = DirectoryLock(name, os.O_RDWR | os.O_CREAT | os.O_EXCL, check)
     except FileExistsError as error:
-        raise DataDirectoryError(f"data directory {name} is no longer empty: another process was faster") from error
+        raise DataDirectoryError(
+            f"data directory {name} is no longer empty: another process has started using it"
+        ) from error
     except OSError as error:
         raise unusable(name, error) from error
     with closing(lock):
@@ -192,7 +193,7 @@ def store_of(name: Path) -> Path:
 
 def unusable(path: Path, error: OSError) -> DataDirectoryError:
     """Return the error for a directory that the system refuses to open or to make, with a remedy."""
-    remedy = "make room there" if is_full(error) else "make it a directory that this user may write"
+    remedy = "free up disk space" if is_full(error) else "make it a directory writable by this user"
     remedy = remedy_for_denial(error, path) or remedy
     return DataDirectoryError(
         f"data directory {path} can't be used ({error.strerror}): {remedy}, or choose another with -d"

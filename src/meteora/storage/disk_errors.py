@@ -31,7 +31,7 @@ def classified(error: Exception, path: Path) -> StorageError:
     """Return Meteora's error for one of the system, or for one whose text ends as the system's do."""
     if is_full(error):
         return DiskFull(
-            f"{path}: {error}. Nothing that was acknowledged is lost: make room, then start the node again."
+            f"{path}: {error}. No acknowledged write is lost: free up disk space, then start the node again."
         )
     if os.strerror(errno.EACCES) in str(error) and (directory := directory_of(str(path))):
         return DiskFailure(f"{path}: {error}. {chown_advice(directory)}.")

@@ -32,7 +32,7 @@ def refuse_endless_records(database: Path) -> None:
             while block := file.read(BLOCK_BYTES):
                 offset = _endless_record(block)
                 if offset is not None:
-                    raise Corruption(f"{path}: the record at {position + offset} is of a type that is never written")
+                    raise Corruption(f"{path}: the record at {position + offset} has an invalid type")
                 position += len(block)
 
 

@@ -35,7 +35,12 @@ class EntryCache:
 
     def truncate(self, index: int) -> None:
         """Drop the entries from `index` on, none of which is applied."""
-        ensure(index > self.released_index, "entry {} is applied, up to {}", index, self.released_index)
+        ensure(
+            index > self.released_index,
+            "can't truncate at entry {}: the applied index is {}",
+            index,
+            self.released_index,
+        )
         for dropped in range(index, self.first_index + len(self._entries)):
             self.size_bytes -= entry_bytes(self._entries.pop(dropped))
 
@@ -46,7 +51,10 @@ class EntryCache:
 
     def compact(self, index: int) -> None:
         """Drop the entries up to `index`, all of which are applied."""
-        ensure(index <= self.released_index, f"entry {index} is not applied yet, only {self.released_index}")
+        ensure(
+            index <= self.released_index,
+            f"entry {index} is not applied yet: the applied index is {self.released_index}",
+        )
         while self.first_index <= index and self._entries:
             self._drop_oldest()
 

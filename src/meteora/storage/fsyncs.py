@@ -83,7 +83,7 @@ class Fsyncs:
                 began_at = perf_counter()
                 aio.begin_write(file.direct, direct[0], direct[1])
                 if perf_counter() - began_at > SLOW_BEGIN_SECONDS:
-                    self._leave_direct(file, "a direct write was slow to begin")
+                    self._leave_direct(file, "a direct write was slow to submit")
         except OSError as error:
             # Nothing was begun. If the file is the reason, the next way will find out.
             if direct is not None:
@@ -151,7 +151,7 @@ def aio_for(path: Path) -> LinuxAio | None:
     result = _try_sync(aio, path)
     if result == 0:
         return aio
-    _log_fallback("the first fsync did not end" if result is None else os.strerror(result))
+    _log_fallback("the first fsync timed out" if result is None else os.strerror(result))
     # To free what never ends would take for ever.
     if result is not None:
         with suppress(OSError):

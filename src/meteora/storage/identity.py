@@ -66,8 +66,8 @@ def read_identity(path: Path) -> Identity | None:
         return _decode(path, content)
     except (ValueError, TypeError, KeyError, AttributeError) as error:
         raise DirectoryDamaged(
-            f"data directory {path}: the file identity is damaged ({error!r}): restore it from a copy, or remove this "
-            "node from the cluster and let it join anew with an empty directory"
+            f"data directory {path}: the identity file is corrupt ({error!r}): restore it from a copy, or remove this "
+            "node from the cluster and let it rejoin with an empty directory"
         ) from error
 
 

@@ -62,7 +62,7 @@ def nest_store(name: Path) -> None:
     """
     with directory_errors(name):
         if name.absolute().match(NESTED) and etcd_files.is_taken_over(name.absolute().parents[1]):
-            raise DataDirectoryError(f"{name} is a store: give --data-dir the directory above member/")
+            raise DataDirectoryError(f"{name} is a store: set --data-dir to the directory above member/")
         if not (name / LOCK).exists() and _is_nested(name):
             return
         with closing(DirectoryLock.for_writing(name, layout=FLAT)) as lock, directory_errors(lock.root):
@@ -90,7 +90,8 @@ def flatten_store(name: Path) -> None:
             is_half_moved(root)  # Refuses two stores.
             if etcd_files.has_etcd_data(root):
                 raise DataDirectoryError(
-                    f"data directory {root} also has data of etcd: start `meteora etcd` first, to finish its migration"
+                    f"data directory {root} also contains etcd data: start `meteora etcd` first, to finish its "
+                    "migration"
                 )
             _move_out(root)
             etcd_files.bar(root, None, FLAT)
@@ -128,7 +129,7 @@ def _migrate(lock: DirectoryLock) -> None:
         if is_half_moved(root):
             raise two_stores_error(root)
         # Either the start refuses the two stores, or it resumes a swap that an earlier release has begun.
-        _warn_of_flat_store("member/ has data of etcd", "restart the node once it serves")
+        _warn_of_flat_store("member/ contains etcd data", "restart the node once it is serving")
         return
     if is_half_moved(root) and not etcd_files.can_rename(root, root / NESTED):
         rest = ", ".join(each.name for each in member_files(root))
@@ -188,8 +189,10 @@ def _remedy(name: Path, error: OSError, script: str) -> str:
         return f"run `cd {shlex.quote(str(name.absolute()))} && {script}` as the node's user"
     if error.errno == errno.EBUSY:
         return "replace that mount by a plain directory with a copy of its contents"
-    return "make that link absolute" if error.errno == errno.ELOOP else "remove that cause"
+    return "make that link absolute" if error.errno == errno.ELOOP else "fix that error"
 
 
 def _warn_of_flat_store(cause: str, remedy: str) -> None:
-    _log.warning("the data stays outside member/: a copy or a volume of member/ lacks it", cause=cause, remedy=remedy)
+    _log.warning(
+        "the data stays outside member/: copies and volumes of member/ won't include it", cause=cause, remedy=remedy
+    )

@@ -33,7 +33,7 @@ def give_to_owner_of(directory: Path, paths: Iterable[Path]) -> None:
                 for name in (*folders, *files):
                     _give(name, descriptor, owner)
     except OSError as error:
-        _log.warning("files stay root's: give them to the node's user by chown -R", path=directory, cause=error)
+        _log.warning("files are still owned by root: chown -R them to the node's user", path=directory, cause=error)
 
 
 def _give(name: Path | str, folder: int | None, owner: os.stat_result) -> None:
@@ -48,10 +48,10 @@ def remedy_for_denial(error: OSError, directory: Path) -> str:
     name = with_names(str(directory))
     if not isinstance(error, PermissionError) or not with_names(str(error.filename)).startswith(f"{name}/"):
         return ""
-    return f"this user may not use {error.filename}. {chown_advice(name)}"
+    return f"this user can't access {error.filename}. {chown_advice(name)}"
 
 
 def chown_advice(directory: str) -> str:
     """Return the sentence that tells how to give a directory's files to this user."""
     command = f"chown -R {os.geteuid()}:{os.getegid()} {shlex.quote(directory + '/')}"
-    return f"If another user has made it, run `{command}` as root"
+    return f"If another user created it, run `{command}` as root"

@@ -121,7 +121,7 @@ class RaftLog:
         Raises `Compacted` below, `InvariantViolation` above.
         """
         if index < self._terms.base_index:
-            raise Compacted(f"the term at {index} of a log that begins at {self.first_index()}")
+            raise Compacted(f"the term at {index} is compacted: the log begins at {self.first_index()}")
         return self._terms.term(index)
 
     def entries(self, low: int, high: int, max_bytes: int) -> Sequence[Entry] | None:
@@ -232,7 +232,7 @@ class RaftLog:
             if index <= self._terms.base_index:
                 return
             released = min(self._cache.released_index, self.last_index())
-            ensure(index <= released, f"a cut at {index} of a log whose entries are applied up to {released}")
+            ensure(index <= released, f"can't compact at {index}: entries are only applied up to {released}")
             base = Base(index, self._terms.term(index))
             with self._failing_for_good():
                 await self._writer.persist_base(base, True, self._hard_state, None)
@@ -296,15 +296,17 @@ class RaftLog:
 
     def _check_range(self, low: int, high: int) -> None:
         if low <= self._terms.base_index:
-            raise Compacted(f"entries from {low} of a log that begins at {self.first_index()}")
+            raise Compacted(f"entry {low} is compacted: the log begins at {self.first_index()}")
         last_index = self._terms.last_index
-        ensure(high <= last_index + 1, "entries {} to {} of a log that ends at {}", low, high - 1, last_index)
+        ensure(
+            high <= last_index + 1, "entries {} to {} were requested, but the log ends at {}", low, high - 1, last_index
+        )
 
     def _checked(self, entries: Sequence[Entry], state: HardState) -> HardState:
         """The state to write with these entries; raises `InvariantViolation` unless both may be written."""
         old = self._hard_state
         last_index = self._terms.last_index
-        ensure(state.term >= old.term, "the term falls from {} to {}", old.term, state.term)
+        ensure(state.term >= old.term, "the term decreases from {} to {}", old.term, state.term)
         ensure(
             state.term > old.term or old.vote in (0, state.vote),
             "a second vote in term {}: for {} after {}",
@@ -327,17 +329,17 @@ class RaftLog:
         committed = max(self._hard_state.commit, self._cache.released_index)
         ensure(
             is_here or base.index > committed,
-            f"a snapshot at {base.index} can't replace what is committed: {committed}",
+            f"a snapshot at {base.index} can't replace entries committed up to {committed}",
         )
         state = self._checked((), state._replace(commit=self._hard_state.commit))
-        ensure(base.term <= state.term, f"a snapshot of term {base.term} in term {state.term}")
+        ensure(base.term <= state.term, f"snapshot term {base.term} exceeds the current term {state.term}")
         return state._replace(commit=max(state.commit, base.index))
 
     def _ensure_a_run(self, entries: Sequence[Entry], term: int, newest_term: int) -> None:
         for index, entry in enumerate(entries, entries[0].index):
             ensure(entry.index == index, "entry {} where {} should be", entry.index, index)
             is_of_term = term <= entry.term <= newest_term
-            ensure(is_of_term, "entry {}@{} after term {}, in {}", index, entry.term, term, newest_term)
+            ensure(is_of_term, "entry {}@{} must have a term between {} and {}", index, entry.term, term, newest_term)
             term = entry.term
 
     # From the disk.
@@ -425,7 +427,9 @@ class RaftLog:
         if applied_index < first_index - 1:
             raise self._corrupt(f"the log begins at {first_index}, but only {applied_index} entries were applied")
         if self._terms.term(last_index) > state.term:
-            raise self._corrupt(f"the log ends in term {self._terms.term(last_index)}, and the term is {state.term}")
+            raise self._corrupt(
+                f"the log ends in term {self._terms.term(last_index)}, but the current term is {state.term}"
+            )
 
 
 def read_state_directory(path: Path) -> str | None:
@@ -451,5 +455,5 @@ def _runs_after(base: Base, runs: Sequence[tuple[int, int]]) -> Sequence[tuple[i
 
 def _abandoned(path: Path, cause: BaseException) -> DiskFailure:
     return DiskFailure(
-        f"{path}: an append was abandoned ({cause!r}): what is on disk is not known until it is reopened."
+        f"{path}: an append was abandoned ({cause!r}): the on-disk state is unknown until the log is reopened."
     )

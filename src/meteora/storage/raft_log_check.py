@@ -114,4 +114,4 @@ class _Check:
                 self._wrong(f"entry {index}: its term is {terms[index]}, after {term}")
             term = terms[index]
         if term > hard_state.term:
-            self._wrong(f"the log ends in term {term}, and the term is {hard_state.term}")
+            self._wrong(f"the log ends in term {term}, but the current term is {hard_state.term}")

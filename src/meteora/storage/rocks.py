@@ -109,9 +109,9 @@ TIMED_PAIRS: Final = 8
 """Singly read pairs whose time a scan measures. The clock costs more than such a pair."""
 
 CORRUPTION_ADVICE: Final = (
-    "The files are kept as they are. Remove this node from the cluster, and let it join anew with an empty directory; "
-    "if it is the only one, restore a backup. A copy of this directory will do only if it was made after the node last "
-    f"ran: an older one has forgotten what the node promised since. {SALVAGE_ADVICE}."
+    "The files are kept as they are. Remove this node from the cluster, and let it rejoin with an empty directory; "
+    "if it is the only one, restore a backup. A copy of this directory is safe only if it was made after the node "
+    f"last ran: an older copy lacks the node's later votes and acknowledged writes. {SALVAGE_ADVICE}."
 )
 """The way out, for every message about stored bytes that can't be believed."""
 

@@ -105,7 +105,7 @@ def _temporary_folder() -> "tempfile.TemporaryDirectory[str]":
         with suppress(OSError):
             return tempfile.TemporaryDirectory(prefix="meteora-verify-", dir=place)
     raise ConfigurationError(
-        "a small temporary folder is needed, and none can be made: set TMPDIR to a directory that this user may write"
+        "can't create a small temporary directory: set TMPDIR to a directory writable by this user"
     )
 
 

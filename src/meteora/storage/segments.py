@@ -49,7 +49,7 @@ MAX_AHEAD: Final = 4
 Write = Callable[[SegmentFile, int, bytes], None]
 """Writes whole blocks to a file, at an offset."""
 
-_NO_STATE: Final = "no write is readable, and there were some"
+_NO_STATE: Final = "no write is readable, although the log has been written to"
 
 
 _new: Final = tuple.__new__

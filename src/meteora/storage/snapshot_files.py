@@ -119,7 +119,7 @@ def _decode_tables(tables: list[tuple[int, str]]) -> tuple[Table, ...]:
 
 def _natural(number: int) -> int:
     if type(number) is not int or not 0 < number < 1 << 63:
-        raise ValueError(f"{number!r} where a positive number should be")
+        raise ValueError(f"expected a positive number, got {number!r}")
     return number
 
 
@@ -243,6 +243,6 @@ def refuse_without_room(directory: Path, wanted_bytes: int) -> None:
     reserved_bytes = min(RESERVED_BYTES, total_bytes // RESERVED_SHARE)
     if wanted_bytes + reserved_bytes > free_bytes:
         raise DiskFull(
-            f"{directory}: {wanted_bytes} bytes of a snapshot are to be written, and {free_bytes} are free, of which "
-            f"{reserved_bytes} are reserved. Make room."
+            f"{directory}: a snapshot needs {wanted_bytes} more bytes, but only {free_bytes} are free, of which "
+            f"{reserved_bytes} are reserved. Free up disk space."
         )

@@ -76,7 +76,7 @@ class SnapshotSource:
         Raises `InvariantViolation` if there is no such place, `SnapshotDamaged` if the file isn't there as it was,
         `DiskFailure`.
         """
-        ensure(self.has(position), f"{position} of a snapshot of {len(self.manifest.tables)} tables")
+        ensure(self.has(position), f"{position} is outside a snapshot of {len(self.manifest.tables)} tables")
         if position.table_number == len(self.manifest.tables):
             return None
         return await self._disk.run(self._read, position, max_bytes)
@@ -87,7 +87,7 @@ class SnapshotSource:
         try:
             descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError as error:
-            raise SnapshotDamaged(f"{path} is not there any more") from error
+            raise SnapshotDamaged(f"{path} no longer exists") from error
         try:
             with disk_errors(path):
                 data = os.pread(descriptor, wanted, position.offset_bytes)
@@ -133,7 +133,7 @@ class SnapshotReceiver:
         snapshot. Raises `DiskFull` or `DiskFailure`; then `begin` must come next.
         """
         manifest = self._manifest
-        ensure(manifest is not None, "a chunk of a snapshot that has not begun")
+        ensure(manifest is not None, "received a chunk of a snapshot that has not begun")
         assert manifest is not None
         if chunk.position == self._position and crc32(chunk.data) == chunk.checksum and not self.is_complete:
             try:
@@ -199,7 +199,7 @@ class SnapshotReceiver:
         path = table_path(self._directory, number)
         end_bytes = offset_bytes + len(data)
         if end_bytes > table.size_bytes:
-            raise SnapshotDamaged(f"table {number} of a snapshot goes beyond the {table.size_bytes} bytes that it has")
+            raise SnapshotDamaged(f"table {number} of a snapshot exceeds its declared size of {table.size_bytes} bytes")
         with disk_errors(path):
             descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o644)
             try:
@@ -216,7 +216,7 @@ class SnapshotReceiver:
         if found != digest:
             self._position = Position(number, 0)
             self._drop(path)
-            raise SnapshotDamaged(f"table {number} of a snapshot has the digest {found}, and not {digest}")
+            raise SnapshotDamaged(f"table {number} of a snapshot has the digest {found}, expected {digest}")
         _sync_table(path)
         self._position = Position(number + 1, 0)
 

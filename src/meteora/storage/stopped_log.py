@@ -41,7 +41,7 @@ class StoppedLog:
             index = found
         if index != self.last_index:
             raise Corruption(
-                f"{self._path}: the log ends at entry {self.last_index}, and does not go on from {index}. "
+                f"{self._path}: the log ends at entry {self.last_index}, and does not continue from {index}. "
                 f"{SALVAGE_ADVICE}"
             )
 

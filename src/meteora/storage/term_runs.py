@@ -35,12 +35,12 @@ class TermRuns:
                 continue
             ensure(
                 self._first_indexes[-1] < first_index <= last_index and term > self._terms[-1],
-                f"a run of term {term} from {first_index} on, in a log that ends at {last_index}, after one of term "
-                f"{self._terms[-1]} from {self._first_indexes[-1]} on",
+                f"term {term} can't start at {first_index}: the log ends at {last_index}, and the previous term "
+                f"{self._terms[-1]} starts at {self._first_indexes[-1]}",
             )
             self._terms.append(term)
             self._first_indexes.append(first_index)
-        ensure(base_index <= last_index, f"a log that ends at {last_index}, before its base {base_index}")
+        ensure(base_index <= last_index, f"the log ends at {last_index}, before its base {base_index}")
         begins_at = self._first_indexes[1] if len(self._terms) > 1 else last_index + 1
         ensure(
             base_term > 0 or begins_at == base_index + 1,
@@ -62,7 +62,7 @@ class TermRuns:
         """The term at `index`, from `base_index` to `last_index`. Raises `InvariantViolation` outside."""
         first_indexes = self._first_indexes
         is_known = first_indexes[0] <= index <= self.last_index
-        ensure(is_known, "the term at {} of a log from {} to {}", index, first_indexes[0], self.last_index)
+        ensure(is_known, "index {} is outside the log's range, {} to {}", index, first_indexes[0], self.last_index)
         if index >= first_indexes[-1]:
             return self._terms[-1]
         return self._terms[bisect_right(first_indexes, index) - 1]
@@ -70,7 +70,7 @@ class TermRuns:
     def append(self, term: int) -> None:
         """Note the term of the entry after the last. Raises `InvariantViolation` if it falls."""
         newest = self._terms[-1]
-        ensure(term >= newest, "the term falls from {} to {} after index {}", newest, term, self.last_index)
+        ensure(term >= newest, "the term decreases from {} to {} after index {}", newest, term, self.last_index)
         self.last_index += 1
         if term > newest:
             self._terms.append(term)
@@ -85,7 +85,8 @@ class TermRuns:
     def compact(self, index: int) -> None:
         """Make the entry at `index` the base: forget all before it."""
         ensure(
-            self.base_index <= index <= self.last_index, f"a cut at {index} of {self.base_index} to {self.last_index}"
+            self.base_index <= index <= self.last_index,
+            f"can't compact at {index}: the log's range is {self.base_index} to {self.last_index}",
         )
         position = bisect_right(self._first_indexes, index) - 1
         del self._terms[:position], self._first_indexes[:position]

@@ -78,7 +78,7 @@ class _Check:
         newest_index, newest_term = self._newest
         is_next = index == newest_index + 1 or found.state is None
         if not is_next and not self._database.has_gaps:
-            self._wrong(f"after entry {newest_index} comes entry {index}: what is between is missing")
+            self._wrong(f"entry {newest_index} is followed by entry {index}: the entries in between are missing")
         self._newest = (index, newest_term)
         entry = decode_entry(record)
         if entry.index != index:
@@ -91,11 +91,11 @@ class _Check:
     def _check_ends(self, state: LogState) -> None:
         newest_index, newest_term = self._newest
         if newest_index != state.last_index and not self._database.has_gaps:
-            self._wrong(f"the log ends at {newest_index}, and not at {state.last_index} as its latest write says")
+            self._wrong(f"the log ends at {newest_index}, but its latest write recorded {state.last_index}")
         if state.hard_state.commit > state.last_index:
             self._wrong(f"entry {state.hard_state.commit} was committed, but the log ends at {state.last_index}")
         if newest_term > state.hard_state.term:
-            self._wrong(f"the log ends in term {newest_term}, and the term is {state.hard_state.term}")
+            self._wrong(f"the log ends in term {newest_term}, but the current term is {state.hard_state.term}")
 
 
 def _place(key: bytes) -> str:

@@ -216,7 +216,7 @@ def _entries(path: Path, database: Rocks, state: LogState) -> Iterator[Entry]:
         term = entry.term
         yield entry
     if index != state.last_index:
-        raise _corrupt(path, f"the log ends at {index}, and not at {state.last_index} as its latest write says")
+        raise _corrupt(path, f"the log ends at {index}, but its latest write recorded {state.last_index}")
 
 
 def _remove_database(path: Path) -> None:

@@ -54,7 +54,7 @@ def term_run_key(term: int) -> bytes:
 def key_number(key: bytes) -> int:
     """The index or term in a key. Raises `MalformedRecord` if it can't hold one."""
     if len(key) != 1 + _NUMBER.size:
-        raise MalformedRecord(f"{key!r} is not a key of a raft log")
+        raise MalformedRecord(f"{key!r} is not a valid raft log key")
     (number,) = _NUMBER.unpack_from(key, 1)
     return int(number)
 
