@@ -1,4 +1,4 @@
-"""The work of a candidate: to count votes (paper 5.2), or, as a pre-candidate, promises of votes (thesis 9.6)."""
+"""The candidate role: collecting votes (paper 5.2) or, as a pre-candidate, pre-votes (thesis 9.6)."""
 
 from typing import TYPE_CHECKING
 
@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class Candidate:
-    """The role of a node that asks for votes."""
+    """The role of a node that requests votes."""
 
     def __init__(self, raft: "Raft", *, is_pre_vote: bool) -> None:
         self._raft = raft
@@ -22,7 +22,7 @@ class Candidate:
         return "pre-candidate" if self.is_pre_vote else "candidate"
 
     def ask_voters(self, context: bytes) -> None:
-        """Ask all voters, this node included: its own vote counts when its disk has it."""
+        """Request votes from all voters. This node's own vote counts only once it is durable."""
         raft = self._raft
         if self.is_pre_vote:
             kind, answer, term = MessageKind.PRE_VOTE, MessageKind.PRE_VOTE_RESPONSE, raft.term + 1
@@ -42,7 +42,7 @@ class Candidate:
             )
 
     def tick(self) -> None:
-        """Start again if no candidate has won within the election timeout."""
+        """Start a new campaign if no candidate has won within the election timeout."""
         raft = self._raft
         if raft.election_elapsed_ticks >= raft.election_timeout_ticks:
             raft.election_elapsed_ticks = 0
@@ -67,10 +67,10 @@ class Candidate:
             case MessageKind.PROPOSE:
                 raise ProposalDropped("an election is in progress")
             case _:
-                pass  # Late answers, and requests that need a leader.
+                pass  # Late responses, and requests that need a leader.
 
     def _count(self, message: Message) -> None:
-        # A vote is final: a second answer of the same voter is a duplicate.
+        # A vote is final, so a second response from the same voter is a duplicate.
         self.votes.setdefault(message.sender, not message.reject)
         match self._raft.configuration.vote_result(self.votes):
             case VoteResult.WON if self.is_pre_vote:
@@ -78,6 +78,6 @@ class Candidate:
             case VoteResult.WON:
                 self._raft.become_leader()
             case VoteResult.LOST:
-                # A rejection of a pre-vote carried its voter's term, which this node has adopted.
+                # If a rejection carried a higher term, this node has already adopted it.
                 self._raft.become_follower(self._raft.term, 0)
-            # PENDING: wait for more answers.
+            # PENDING: wait for more responses.

@@ -1,14 +1,14 @@
-"""The state that all roles share, and the rules that hold for each role (paper 5, thesis 3).
+"""The state and rules shared by all roles (paper 5, thesis 3).
 
-The core does no I/O, and knows no time but ticks. All changes of its state come from `tick`, `step` and the few methods
-of `RawNode`. The resulting work collects here until `RawNode.ready` takes it. `follower`, `candidate` and `leader`
+The core does no I/O, and measures time only in ticks. Its state changes only through `tick`, `step` and the methods of
+`RawNode`. The resulting work accumulates here until `RawNode.ready` collects it. `follower`, `candidate` and `leader`
 define how each role processes messages.
 
 Invariants:
 
-- The term never falls, and within a term the vote never changes.
-- Messages that state what is on this node's disk go to `after_persist`, the others to `messages`.
-- A message of a lower term changes only its sender, by the answer, and the commit index.
+- The term never decreases, and a vote, once cast, never changes within its term.
+- Messages that depend on this node's durable state go to `after_persist`, and all others to `messages`.
+- A message from a lower term can only trigger a response, advance the commit index, or deliver a snapshot.
 """
 
 from collections.abc import Callable
@@ -28,13 +28,14 @@ from meteora.raft.ready import Fetch
 from meteora.raft.snapshot import Snapshot
 
 NOBODY: Final = 0
-"""The id of no node."""
+"""The id that means "no node"."""
 
 SPEAK_FOR_THE_DISK: Final = frozenset(
     {MessageKind.APPEND_RESPONSE, MessageKind.VOTE, MessageKind.VOTE_RESPONSE, MessageKind.PRE_VOTE_RESPONSE}
 )
-"""Kinds of messages that wait for the disk. A vote request is one of them: it may win by the votes of the others alone.
-If that leader then crashed before its disk had the term, it could win the same term again, with another log."""
+"""Message kinds that are sent only after pending state is durable. Vote requests are included because a candidate can
+win without its own vote. If it crashed before persisting the term, it could win that term again with a different log.
+"""
 
 OF_A_LEADER: Final = frozenset({MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT})
 
@@ -44,7 +45,7 @@ ABOUT_VOTES: Final = frozenset(
 
 
 _new: Final = tuple.__new__
-"""Makes a named tuple of all its fields, in a quarter of the time that its class takes."""
+"""Builds a named tuple from all its fields, four times as fast as calling the class."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,25 +53,25 @@ class Settings:
     """Settings of the core, the same on all members."""
 
     election_ticks: int = 10
-    """A follower without a message from a leader for this long, or up to twice as long, campaigns."""
+    """Minimum ticks without a leader's message before a follower campaigns. Randomized up to twice this value."""
     heartbeat_ticks: int = 1
     max_append_bytes: int = 1 << 20
-    """Bytes of entries in one message: enough to fill a link, and few enough to encode without a long pause."""
+    """Maximum bytes of entries per message: enough to saturate a link, but quick to encode."""
     max_inflight_messages: int = 256
     max_inflight_bytes: int = 16 << 20
-    """Bytes of unacknowledged appends to one peer, which may be in queues on the way there."""
+    """Maximum bytes of unacknowledged appends in flight to one peer."""
     max_uncommitted_bytes: int = 64 << 20
     """Bytes of uncommitted entries above which the leader drops proposals."""
     max_apply_bytes: int = 4 << 20
-    """Bytes of entries in one `Ready`. Applying them must not delay heartbeats."""
+    """Maximum bytes of committed entries per `Ready`. Applying them must not delay heartbeats."""
     lease_reads: bool = False
-    """Let a leader serve reads without a round if a majority has answered it within half an election timeout.
+    """Whether a leader skips the ReadIndex round if a quorum has responded within half an election timeout.
 
-    Reads are linearizable only if clocks are good enough: while any member ticks `election_ticks // 2` times, no other
-    ticks `election_ticks - 1` times. A node that was stopped, suspended or out of CPU must tick for all the time that
-    it missed before it asks its core for a read. All members must have this setting, because a lease does not count
-    members without it. In return, each member rejects other candidates for an election timeout after its start or a
-    message from a leader."""
+    Reads are then linearizable only if clock drift is bounded: while any member ticks `election_ticks // 2` times, no
+    other may tick `election_ticks - 1` times. A node that was stopped, suspended or starved of CPU must deliver all
+    missed ticks before it requests a read. Enable this on all members, because members without it don't count toward a
+    lease. With it, a member ignores candidates for an election timeout after a restart or a message from a leader.
+    """
 
     def __post_init__(self) -> None:
         ensure(
@@ -108,15 +109,16 @@ class Raft:
         self.fetches: list[Fetch] = []
         self.snapshots_wanted: list[int] = []
         self.is_stranger = False
-        """Whether the configuration has another node under this one's id, or none. This node then neither votes nor
-        campaigns, because its disk lacks the promises and acknowledgements of the earlier node with this id."""
+        """Whether this node's id is missing from the configuration or belongs to another instance. If so, the node
+        neither votes nor campaigns, because its disk lacks the earlier instance's votes and acknowledged entries.
+        """
         self.missing_commit = (0, 0)
-        """The index and term of the committed entry for whose lack this node last stepped down."""
+        """The index and term of the missing committed entry that last made this node step down."""
         self.election_elapsed_ticks = 0
-        """Ticks since the last message from a leader, or since the leader last checked its quorum."""
+        """Ticks since the election timer was last reset. On a leader, ticks since the last quorum check."""
         # This node may have had a message from a leader just before it restarted.
         self.silence_ticks = 0 if hard_state.term else settings.election_ticks
-        """Ticks since the last message from any leader, whatever happened after it."""
+        """Ticks since the last message from any leader. Term and role changes don't reset it."""
         self.election_timeout_ticks = 0
         self._random_below = random_below
         self.role: Follower | Candidate | Leader = Follower(self)
@@ -127,18 +129,18 @@ class Raft:
 
     @property
     def hard_state(self) -> HardState:
-        """Return the state that must survive a crash."""
+        """The state that must survive a crash."""
         return _new(HardState, (self.term, self.vote, self.log.committed))
 
     @property
     def is_promotable(self) -> bool:
-        """Return whether this node may campaign. Learners, and nodes that are not members, may not."""
+        """Whether this node may campaign. Learners and non-members may not."""
         return self.node_id in self.configuration.all_voters and not self.is_stranger
 
     # Time
 
     def tick(self) -> None:
-        """Process one unit of time."""
+        """Advance the logical clock by one tick."""
         self.election_elapsed_ticks += 1
         self.silence_ticks += 1
         self.role.tick()
@@ -164,10 +166,9 @@ class Raft:
         hint: int = 0,
         context: bytes = b"",
     ) -> None:
-        """Queue a message of `term`, the current one if None.
+        """Queue a message with `term`, which defaults to the current term.
 
-        A message about this node's disk waits until the unstable entries are durable. Its receiver can be this node
-        itself.
+        A message that depends on durable state is held until that state is persisted. It may be addressed to this node.
         """
         term = self.term if term is None else term
         box = self.after_persist if kind in SPEAK_FOR_THE_DISK else self.messages
@@ -189,14 +190,15 @@ class Raft:
             self.role.step(message)
 
     def _learn_commit(self, message: Message) -> None:
-        """Adopt the commit index in a vote request or a rejection, with the term in which the sender knew it.
+        """Adopt the commit index from a vote request or rejection, along with the sender's term at the time.
 
-        Without it, nodes that don't know that a change of the voters is committed might ask the wrong voters forever.
-        A leader of an earlier term may lack the committed entries (paper 5.4.2), so this node must not follow one.
+        Otherwise, a node unaware that a membership change has committed might request votes from the wrong voters
+        forever. The term is needed because a leader from an earlier term may lack the committed entries (paper 5.4.2),
+        so this node must not follow one.
         """
         if message.commit <= self.log.committed or not self.log.matches(message.commit, message.hint):
             return
-        # A request carries the term after the sender's. `step` adopts the term of a rejection.
+        # A request carries the sender's pre-campaign term plus one. For a rejection, `step` adopts the term.
         if message.term - 1 > self.term:
             self.become_follower(message.term - 1, NOBODY)
         self.log.commit_to(message.commit)
@@ -205,17 +207,17 @@ class Raft:
         """Adopt the higher term of a message where it applies. Return False to ignore the message."""
         kind = message.kind
         if kind in (MessageKind.VOTE, MessageKind.PRE_VOTE) and self._hears_a_leader and message.context != TRANSFER:
-            # Leader stickiness (thesis 4.2.3): a node that was cut off must not unseat a leader that others can hear.
+            # Leader stickiness (thesis 4.2.3): a partitioned node must not depose a leader that others can reach.
             return False
         if kind is MessageKind.PRE_VOTE or (kind is MessageKind.PRE_VOTE_RESPONSE and not message.reject):
-            # These carry the term of a possible campaign, which no node has entered.
+            # These carry a prospective term, which the pre-candidate has not entered yet.
             return True
         self.become_follower(message.term, message.sender if kind in OF_A_LEADER else NOBODY)
         return True
 
     @property
     def is_bound_by_leader_lease(self) -> bool:
-        """Return whether a leader relies on this node not to help any node, itself included, to lead."""
+        """Whether a leader's lease may depend on this node neither voting nor campaigning."""
         return self.settings.lease_reads and self.silence_ticks < self.settings.election_ticks
 
     @property
@@ -226,14 +228,13 @@ class Raft:
 
     def _answer_lower_term(self, message: Message) -> None:
         if message.kind in (MessageKind.APPEND, MessageKind.HEARTBEAT):
-            # A campaign of this node would not show a leader of a lower term that it is outdated: with pre-vote and
-            # stickiness, this node may never win one. This answer makes the leader step down (thesis 9.6, and etcd's
-            # "free stuck candidate").
+            # With pre-vote and stickiness, this node's campaigns may never reveal the higher term to a stale leader.
+            # This response makes that leader step down (thesis 9.6, and etcd's "free stuck candidate").
             self.send(MessageKind.APPEND_RESPONSE, message.sender, index=message.index, reject=True)
         elif message.kind is MessageKind.PRE_VOTE:
             self.send(MessageKind.PRE_VOTE_RESPONSE, message.sender, reject=True)
         elif message.kind is MessageKind.SNAPSHOT and isinstance(self.role, Follower):
-            # The transfer may have taken long. If the snapshot were dropped, the leader would only send it again.
+            # A slow transfer can outlast its term. Dropping the snapshot would only cause it to be resent.
             handle_snapshot(self, message)
 
     def _handle_vote_request(self, message: Message) -> None:
@@ -257,7 +258,7 @@ class Raft:
     # Roles
 
     def become_follower(self, term: int, leader_id: int) -> None:
-        """Follow `leader_id`, or no node (0), in `term`."""
+        """Become a follower of `leader_id` (0 if unknown) in `term`."""
         self._enter_term(term)
         self.leader_id = leader_id
         self.snapshots_wanted.clear()
@@ -276,7 +277,7 @@ class Raft:
         return candidate
 
     def become_leader(self) -> None:
-        """Lead the current term, and open it with an empty entry, without which no entry commits (paper 5.4.2)."""
+        """Become leader, and append an empty entry so that entries from earlier terms can commit (paper 5.4.2)."""
         ensure(isinstance(self.role, Candidate), "only a candidate becomes leader")
         self.leader_id = self.node_id
         self.reset_election_timer()
@@ -291,13 +292,13 @@ class Raft:
             self.vote = NOBODY
 
     def campaign(self, *, pre_vote: bool, context: bytes = b"") -> None:
-        """Start an election, with a pre-vote if `pre_vote`. Do nothing if this node leads or may not campaign."""
+        """Start an election, with a pre-vote if `pre_vote`. Do nothing if this node is leader or may not campaign."""
         if isinstance(self.role, Leader) or not self.is_promotable or self.has_unapplied_conf_change():
             return
         self.become_candidate(is_pre_vote=pre_vote).ask_voters(context)
 
     def has_unapplied_conf_change(self) -> bool:
-        """Return whether the voters may differ from the known ones, so that this node must not count votes."""
+        """Return whether a committed membership change may be unapplied, which prevents campaigning."""
         if self.log.is_restoring:
             return True
         low = self.log.applied + 1
@@ -313,17 +314,17 @@ class Raft:
     # Applying
 
     def settled_to(self, committed: int) -> None:
-        """Note that this disk has the commit index `committed`, so that membership changes up to it may be sent."""
+        """Record that commit index `committed` is durable, so the leader may announce membership changes up to it."""
         if self.log.settle(committed) and isinstance(self.role, Leader):
             self.role.replication.broadcast_append()
 
     def applied_to(self, index: int) -> None:
-        """Note that all entries up to `index` are applied."""
+        """Record that all entries up to `index` are applied."""
         self.log.applied_to(index)
         self.role.applied()
 
     def installed(self, snapshot: Snapshot) -> None:
-        """Note that the state machine has the state of `snapshot`."""
+        """Record that `snapshot` is installed in the state machine."""
         self.log.installed(snapshot)
         self.switch_to(snapshot.configuration)
         self.role.applied()

@@ -1,6 +1,4 @@
-"""Log entries, and their encoding on disk and in messages.
-
-The leader that appends an entry encodes it once; followers check, store and forward the same bytes.
+"""Log entries and their encoding, which is the same on disk and in messages.
 
 Layout, big-endian: version (u8), kind (u8), term (u64), index (u64), CRC-32 (u32) of everything else, data.
 """
@@ -24,14 +22,14 @@ _DATA_OFFSET: Final = 22
 
 
 _new: Final = tuple.__new__
-"""Makes a named tuple of all its fields, in a quarter of the time that its class takes."""
+"""Builds a named tuple from all its fields, four times as fast as calling the class."""
 
 
 class EntryKind(IntEnum):
     """The meaning of an entry's data."""
 
     COMMAND = 0
-    """Opaque bytes for the state machine; empty in the entry with which a leader opens its term."""
+    """Opaque bytes for the state machine. Empty in a no-op entry, such as the first of a leader's term."""
     CONF_CHANGE = 1
     """An encoded `meteora.raft.membership.ConfChange`."""
 
@@ -40,15 +38,15 @@ _KINDS: Final = {kind.value: kind for kind in EntryKind}
 
 
 class Entry(NamedTuple):
-    """One entry of the log. Compiled code calls the functions below: a method of a named tuple is slow there."""
+    """A log entry. Compiled code uses the functions below, because named tuple methods are slow there."""
 
     term: int
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody asks of an entry
+    index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused here
     data: bytes = b""
     kind: EntryKind = EntryKind.COMMAND
 
     def encode(self) -> bytes:
-        """Return the bytes for disk and messages."""
+        """Serialize the entry for storage and transfer."""
         return encode_entry(self)
 
     def size_bytes(self) -> int:
@@ -57,12 +55,12 @@ class Entry(NamedTuple):
 
 
 def new_entry(term: int, index: int, data: bytes, kind: EntryKind) -> Entry:
-    """Return an entry, faster than its class does."""
+    """Create an entry faster than `Entry(...)` does."""
     return _new(Entry, (term, index, data, kind))
 
 
 def encode_entry(entry: Entry) -> bytes:
-    """Return the bytes for disk and messages."""
+    """Serialize an entry for storage and transfer."""
     return encode_header(entry) + entry.data
 
 
@@ -78,7 +76,7 @@ def entry_bytes(entry: Entry) -> int:
 
 
 def entries_bytes(entries: Sequence[Entry]) -> int:
-    """Return the length of all these entries, encoded."""
+    """Return the total encoded size of `entries`."""
     return sum(entry_bytes(entry) for entry in entries)
 
 
@@ -91,7 +89,7 @@ def decode_entry(encoded: bytes) -> Entry:
 
 
 def decode_entry_in(encoded: bytes, start: int, end: int) -> Entry:
-    """Return `decode_entry(encoded[start:end])`, with one copy of the data in place of two."""
+    """Return `decode_entry(encoded[start:end])`, copying the data once instead of twice."""
     if end - start < _DATA_OFFSET:
         raise _too_short(encoded[start:end])
     header, data = encoded[start : start + _DATA_OFFSET], encoded[start + _DATA_OFFSET : end]
@@ -99,9 +97,9 @@ def decode_entry_in(encoded: bytes, start: int, end: int) -> Entry:
 
 
 class EntryDecoder:
-    """Decodes an entry that arrives in parts, the first of which has the whole header.
+    """An incremental decoder for an entry that arrives in chunks. The first chunk must contain the whole header.
 
-    The checksum is calculated part by part, and the data are copied only once.
+    The checksum is computed chunk by chunk, and the data is joined only once.
     """
 
     __slots__ = ("_checksum", "_header", "_parts", "size_bytes")
@@ -111,10 +109,10 @@ class EntryDecoder:
         self._parts: list[bytes] = []
         self._checksum = 0
         self.size_bytes = 0
-        """Bytes of the parts so far."""
+        """Bytes received so far."""
 
     def feed(self, part: bytes) -> None:
-        """Take the next part. Raise `CorruptEntry` if it is the first and shorter than the header."""
+        """Add the next chunk. Raise `CorruptEntry` if the first chunk is shorter than the header."""
         self.size_bytes += len(part)
         if not self._header:
             if len(part) < _DATA_OFFSET:
@@ -125,7 +123,7 @@ class EntryDecoder:
         self._parts.append(part)
 
     def end(self) -> Entry:
-        """Return the entry of all parts. Raise `CorruptEntry` as `decode_entry` does."""
+        """Return the assembled entry. Raise `CorruptEntry` as `decode_entry` does."""
         return _checked(self._header, b"".join(self._parts), self._checksum)
 
 
@@ -134,7 +132,7 @@ def _too_short(encoded: bytes) -> CorruptEntry:
 
 
 def _checked(header: bytes, data: bytes, actual: int) -> Entry:
-    """Return the entry with this header and data. Raise `CorruptEntry`, also if `actual` is not their checksum."""
+    """Build an entry. Raise `CorruptEntry` if the header is invalid or its checksum differs from `actual`."""
     fields: tuple[int, int, int, int, int] = _CHECKED_HEADER.unpack_from(header)
     version, kind, term, index, expected = fields
     if actual != expected:

@@ -1,17 +1,17 @@
-"""Errors of the core.
+"""Errors raised by the Raft core.
 
 RaftError
 ├── InvariantViolation   a bug, or corrupt state: the node must stop
 ├── CorruptEntry         bytes that are not a valid entry
 ├── Compacted            the requested part of the log was compacted
-├── ProposalDropped      certainly not appended: propose again, here or at the leader
-└── InvalidConfChange    an impossible change of membership in this configuration
-    └── ChangePending    the change before it is not applied yet: try later
+├── ProposalDropped      definitely not appended: retry, here or at the leader
+└── InvalidConfChange    a membership change that is invalid in this configuration
+    └── ChangePending    the previous change is not applied yet: retry later
 """
 
 
 class RaftError(Exception):
-    """Base of all errors of the core."""
+    """Base class for all Raft core errors."""
 
 
 class InvariantViolation(RaftError):
@@ -39,9 +39,9 @@ class ChangePending(InvalidConfChange):
 
 
 def ensure(condition: bool, message: str, *facts: object) -> None:
-    """Raise `InvariantViolation(message)` unless the condition holds. Stays on under `python -O`.
+    """Raise `InvariantViolation(message)` unless the condition holds. Stays enabled under `python -O`.
 
-    `facts` take the places of `{}` in the message. Where much is ensured, this saves formatting what nobody reads.
+    `facts` fill the `{}` placeholders in the message only on failure, which avoids formatting on hot paths.
     """
     if not condition:
         raise InvariantViolation(message.format(*facts) if facts else message)

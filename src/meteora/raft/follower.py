@@ -1,4 +1,4 @@
-"""The work of a follower: to append the leader's entries, and to campaign without a leader (paper 5.2, 5.3)."""
+"""The follower role: appending the leader's entries, and campaigning when there is no leader (paper 5.2, 5.3)."""
 
 from typing import TYPE_CHECKING
 
@@ -34,7 +34,7 @@ class Follower:
             raft.campaign(pre_vote=True)
 
     def applied(self) -> None:
-        """Campaign if the leader has asked for it, and no unapplied change forbids it."""
+        """Campaign if the leader has requested it and no committed membership change is unapplied."""
         raft = self._raft
         if self._told_to_campaign_ticks and not raft.has_unapplied_conf_change():
             self._told_to_campaign_ticks = 0
@@ -42,8 +42,8 @@ class Follower:
             raft.campaign(pre_vote=False, context=TRANSFER)
 
     def forget_leader(self) -> None:
-        """Forget the leader, but let the election timer run on."""
-        # A leader's lease relies on its followers' memory.
+        """Forget the leader without resetting the election timer."""
+        # A leader's lease depends on its followers remembering it.
         if not self._raft.settings.lease_reads:
             self._raft.leader_id = 0
 
@@ -65,15 +65,15 @@ class Follower:
             case MessageKind.PROPOSE | MessageKind.TRANSFER_LEADER:
                 self._forward(message)
             case MessageKind.READ_INDEX:
-                # A stranger does not know the terms in which the member with its id has voted.
+                # A node that is not yet a member doesn't know in which terms an earlier instance with its id voted.
                 self._forward(message._replace(log_term=0 if self._raft.is_stranger else self._raft.term))
             case MessageKind.READ_INDEX_RESPONSE:
                 self._raft.read_states.append(ReadState(message.context, message.index))
             case _:
-                pass  # Late answers to requests of an earlier role.
+                pass  # Late responses to requests sent in an earlier role.
 
     def follow(self, leader_id: int) -> None:
-        """Take the sender of a message for the leader of the current term."""
+        """Accept `leader_id` as the leader of the current term, and reset the election timer."""
         ensure(
             self._raft.leader_id in (0, leader_id),
             "n{} and n{} both lead term {}",
@@ -88,7 +88,7 @@ class Follower:
     def _forward(self, message: Message) -> None:
         raft = self._raft
         if message.sender != raft.node_id:
-            return  # Two nodes that take each other for the leader would forward it forever; the sender asks again.
+            return  # Forward only once, or two nodes could bounce the message forever. The sender retries.
         if raft.leader_id:
             raft.messages.append(message._replace(receiver=raft.leader_id))
         elif message.kind is MessageKind.PROPOSE:
@@ -96,7 +96,7 @@ class Follower:
 
 
 def handle_append(raft: "Raft", message: Message) -> None:
-    """Make the log match the leader's, or answer where it differs (paper 5.3)."""
+    """Append the leader's entries, or reject them with a hint about where the logs diverge (paper 5.3)."""
     if message.index < raft.log.committed:
         _answer_with_commit(raft, message.sender)
         return
@@ -105,9 +105,9 @@ def handle_append(raft: "Raft", message: Message) -> None:
         raft.log.commit_to(min(message.commit, last_match))
         raft.send(MessageKind.APPEND_RESPONSE, message.sender, index=last_match)
         return
-    # Between two histories, rejections would repeat forever. Only the leader's own commit index proves them: a deposed
-    # leader may lack a committed entry too (paper 5.4.2). This node can miss the term of that commit, if it crashed
-    # before its disk had the term, or if the commit index came through release 0.5.0.
+    # If the committed histories have diverged, rejections would repeat forever. Only the leader's own commit index
+    # proves that, because a deposed leader may also lack a committed entry (paper 5.4.2). This node may not know the
+    # term of that commit if it crashed before persisting the term, or learned the commit index via release 0.5.0.
     is_committed_twice = message.index <= min(raft.log.committed, message.commit)
     ensure(not is_committed_twice, "leader n{} lacks the committed entry {}", message.sender, message.index)
     hint, hint_term = raft.log.find_conflict_by_term(message.index, message.log_term)
@@ -117,9 +117,9 @@ def handle_append(raft: "Raft", message: Message) -> None:
 
 
 def handle_heartbeat(raft: "Raft", message: Message) -> None:
-    """Adopt the commit index, and answer the leader."""
+    """Adopt the commit index, and respond to the leader."""
     raft.log.commit_to(message.commit)
-    # Without lease reads, this node makes no promise, so its answer must not count for the lease.
+    # Without lease reads, this node doesn't honor the lease, so its response must not count toward it.
     promises = raft.settings.lease_reads or not is_leader_lease_context(message.context)
     raft.send(MessageKind.HEARTBEAT_RESPONSE, message.sender, context=message.context if promises else b"")
 
@@ -136,11 +136,11 @@ def handle_snapshot(raft: "Raft", message: Message) -> None:
         raft.log.commit_to(snapshot.index)
     elif snapshot.index > raft.log.committed:
         raft.log.restore(snapshot)
-    # This tells the current leader, too, so that it need not send another snapshot.
+    # Respond to the current leader, if known, so that it doesn't send another snapshot.
     _answer_with_commit(raft, raft.leader_id or message.sender)
 
 
 def _answer_with_commit(raft: "Raft", leader_id: int) -> None:
-    """Acknowledge the last committed entry. This node has not compared it, so the leader gets its term to do that."""
+    """Acknowledge the last committed entry, including its term so that the leader can verify the match."""
     committed = raft.log.committed
     raft.send(MessageKind.APPEND_RESPONSE, leader_id, index=committed, log_term=raft.log.term(committed))

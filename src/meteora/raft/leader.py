@@ -1,11 +1,11 @@
-"""The work of a leader: to replicate, commit and confirm reads, and to step down without a majority.
+"""The leader role: replicating and committing entries, confirming reads, and stepping down on quorum loss.
 
 See the paper, 5.3 and 5.4, and the thesis, 3.10 and 6.4. Invariants:
 
-- A leader never changes or drops an entry of its own log; it only appends (paper 5.3).
-- It commits by counting only entries of its own term (paper 5.4.2).
-- Its own log counts only as far as its disk has it, which it learns from a message to itself.
-- At most one change of membership is unapplied: `_pending_conf_index` is at or beyond it.
+- A leader never overwrites or deletes entries in its own log; it only appends (paper 5.3).
+- It commits by counting replicas only for entries from its own term (paper 5.4.2).
+- Its own entries count only once they are durable, which it learns from a self-addressed message.
+- It accepts a membership change only when no other is unapplied. `_pending_conf_index` is at or beyond the last one.
 """
 
 from collections.abc import Collection, Sequence
@@ -24,11 +24,11 @@ if TYPE_CHECKING:
     from meteora.raft.core import Raft
 
 ANSWER_TICKS: Final = 3
-"""Ticks that the answer to a heartbeat may take before its peer no longer counts as responsive."""
+"""Ticks that a heartbeat response may take before the peer no longer counts as responsive."""
 
 
 class Leader:
-    """The role of the node that the others follow. Its state is dropped when it steps down."""
+    """The leader role. Its state is discarded when the node steps down."""
 
     def __init__(self, raft: "Raft") -> None:
         self._raft = raft
@@ -36,24 +36,25 @@ class Leader:
         self.progress = self.replication.progress
         """The progress of each member's log, the leader's own included."""
         self.transferee = 0
-        """The node that leadership is being transferred to; the leader drops proposals until then. 0: none."""
+        """The target of the leadership transfer in progress, or 0. Proposals are dropped during a transfer."""
         self._heartbeat_elapsed_ticks = 0
         self._transfer_elapsed_ticks = 0
         self._uncommitted_bytes = 0
         self._pending_conf_index = raft.log.last_index
-        """A new change of membership may be proposed when this index is applied."""
+        """The index that must be applied before a new membership change may be proposed."""
         self._reads = PendingReads()
         self._lease = LeaderLease(raft.settings.election_ticks // 2)
         self._early_reads: list[ReadRequest] = []
-        """Reads that came before the first commit of this term. Until then, the commit index may be too low."""
+        """Reads received before this term's first commit. Until then, the commit index may be too low."""
 
     def __repr__(self) -> str:
         return "leader"
 
     def open_term(self) -> None:
-        """Append the empty entry whose commit also commits all entries before it, and send it to the peers.
+        """Append and replicate the term's empty entry. Committing it also commits all earlier entries.
 
-        Stop if this log lacks a commit that was known before the election. That proves a second history (paper 5.4.3).
+        Raise `InvariantViolation` if this log lacks an entry known to be committed before the election. That proves
+        that the histories have diverged (paper 5.4.3).
         """
         index, term = self._raft.missing_commit
         ensure(not self._raft.log.lacks(index, term), "a peer has committed entry {}, which this log lacks", index)
@@ -85,11 +86,11 @@ class Leader:
             self._ask_voters()
 
     def applied(self) -> None:
-        """Leave a joint configuration if it waited for the applied entry."""
+        """Propose leaving a joint configuration, if the applied entries now allow it."""
         self.leave_joint_if_due()
 
     def _quorum_is_active(self) -> bool:
-        """Return whether a majority has answered since the last check (thesis 6.2)."""
+        """Return whether a quorum has responded since the last check, and start a new period (thesis 6.2)."""
         raft = self._raft
         active = {peer for peer, progress in self.progress.items() if progress.recent_active} | {raft.node_id}
         for progress in self.progress.values():
@@ -98,13 +99,13 @@ class Leader:
 
     @property
     def heard(self) -> frozenset[int]:
-        """Return the members that have answered within the last one to two election timeouts, and this node."""
+        """This node and the members that have responded within the last one to two election timeouts."""
         active = {peer for peer, progress in self.progress.items() if progress.recent_active or progress.was_active}
         return frozenset(active | {self._raft.node_id})
 
     @property
     def responsive(self) -> frozenset[int]:
-        """Return the members that answer the present heartbeats. `heard` also has those that have just stopped."""
+        """The members currently responding to heartbeats. Unlike `heard`, it drops a stopped peer within ticks."""
         return frozenset({peer for peer, progress in self.progress.items() if progress.responsive_ticks})
 
     def _note_answer(self, progress: Progress) -> None:
@@ -130,7 +131,7 @@ class Leader:
             case MessageKind.APPEND | MessageKind.HEARTBEAT | MessageKind.SNAPSHOT:
                 ensure(False, f"n{self._raft.node_id} and n{message.sender} both lead term {self._raft.term}")
             case _:
-                pass  # Late answers to a candidate's requests, or from removed nodes.
+                pass  # Late vote responses, and responses from removed nodes.
 
     # Proposals
 
@@ -142,14 +143,14 @@ class Leader:
         if self.transferee:
             raise ProposalDropped(f"leadership is being transferred to n{self.transferee}")
         size_bytes = sum(len(entry.data) for entry in entries)
-        # A first proposal is accepted in any size. Otherwise, large ones would never be.
+        # Accept any size when nothing is uncommitted. Otherwise, an oversized proposal could never succeed.
         if self._uncommitted_bytes and self._uncommitted_bytes + size_bytes > self._raft.settings.max_uncommitted_bytes:
             raise ProposalDropped("too many bytes are waiting to be committed")
         self._append(self._checked(entries))
         self.replication.broadcast_append()
 
     def _checked(self, entries: Sequence[Entry]) -> list[Entry]:
-        """Return the entries, with an empty one in place of each membership change that is impossible now."""
+        """Return the entries, replacing each currently invalid membership change with an empty entry."""
         first = self._raft.log.last_index + 1
         return [
             Entry(0, 0) if entry.kind is EntryKind.CONF_CHANGE and not self._admit(entry, index) else entry
@@ -157,7 +158,7 @@ class Leader:
         ]
 
     def _admit(self, entry: Entry, index: int) -> bool:
-        """Return whether the membership change in `entry` is possible now, and make it the pending one."""
+        """Return whether the membership change in `entry` is currently valid. If so, mark it as pending."""
         try:
             self.check_conf_change(decode_conf_change(entry.data))
         except InvalidConfChange:
@@ -167,11 +168,11 @@ class Leader:
 
     @property
     def has_pending_change(self) -> bool:
-        """Return whether a change of membership may be in progress, so that another one must wait."""
+        """Whether a membership change may be in progress, so that another one must wait."""
         return self._pending_conf_index > self._raft.log.applied
 
     def check_conf_change(self, change: ConfChange) -> None:
-        """Raise `InvalidConfChange` unless the change is possible now, or `ChangePending` if it may be later."""
+        """Raise `ChangePending` if another change may be in progress, or `InvalidConfChange` if this one is invalid."""
         if self.has_pending_change:
             raise ChangePending(
                 f"another change may be in progress: entry {self._pending_conf_index} is not applied yet"
@@ -192,7 +193,7 @@ class Leader:
         self._send_heartbeats(self.progress.keys(), context)
 
     def _send_heartbeats(self, members: Collection[int], context: bytes) -> None:
-        """Send a heartbeat to each of these members. Its commit index never exceeds the peer's known log."""
+        """Send a heartbeat to each peer in `members`, capping the commit index at the peer's match index."""
         raft = self._raft
         for peer in sorted(members):
             if peer != raft.node_id:
@@ -213,7 +214,7 @@ class Leader:
         ):
             return
         self.replication.go_on(progress)
-        # The majority's index can have risen only if this peer's index exceeds it.
+        # The commit index can advance only if this peer's match index exceeds it.
         if progress.match > self._raft.log.committed and self._commit():
             self.replication.broadcast_append()
         elif was_paused and message.sender != self._raft.node_id:
@@ -225,10 +226,10 @@ class Leader:
             self._tell_to_campaign(message.sender)
 
     def _step_down_for_missing_commit(self, peer: int, index: int, term: int) -> None:
-        """Step down, because a peer has committed entries that this log lacks. Stop if that proves a second history.
+        """Step down because a peer has committed entries that this log lacks. Raise if that proves divergence.
 
-        A later term may have committed those entries, and the peer may have missed that term (paper 5.4.2). That can't
-        be if this term has committed an entry. `open_term` stops a node that wins an election without those entries.
+        A later term, unknown to the peer, may have committed those entries (paper 5.4.2). That explanation is ruled out
+        once this term has committed an entry. `open_term` stops a node that wins an election without those entries.
         """
         raft, log = self._raft, self._raft.log
         may_be_deposed = log.term(log.committed) != raft.term
@@ -244,8 +245,8 @@ class Leader:
             self._reads.acknowledge(message.context, message.sender)
             self._release_reads()
             return
-        # After each tick's heartbeat, a peer that has stopped answering gets one append. If messages were lost, its
-        # answer tells where to continue. (The heartbeats of reads are too many for that.)
+        # Send a lagging peer one append per periodic heartbeat response. If messages were lost, its response shows
+        # where to resume. ReadIndex heartbeats are too frequent for this.
         progress.paused = False
         if progress.match < self._raft.log.last_index or progress.state is ProgressState.PROBE:
             self.replication.send_append(message.sender)
@@ -253,7 +254,7 @@ class Leader:
     # Committing
 
     def _commit(self) -> bool:
-        """Commit the majority's entries if they are of this term (paper 5.4.2). Return whether to announce it."""
+        """Commit up to the quorum's index if it is from this term (paper 5.4.2). Return whether to announce it."""
         raft = self._raft
         index = raft.configuration.committed({peer: progress.match for peer, progress in self.progress.items()})
         if index <= raft.log.committed or raft.log.term(index) != raft.term:
@@ -265,7 +266,7 @@ class Leader:
         return raft.log.settled > before
 
     def reduce_uncommitted(self, entries: Sequence[Entry]) -> None:
-        """Remove entries that are about to be applied from the limit of uncommitted bytes."""
+        """Subtract entries that are about to be applied from the count of uncommitted bytes."""
         # Entries of earlier terms were never counted, so the sum may be too low.
         self._uncommitted_bytes = max(0, self._uncommitted_bytes - sum(len(entry.data) for entry in entries))
 
@@ -291,7 +292,7 @@ class Leader:
         return request.term == raft.term and raft.configuration.has_majority({raft.node_id, request.sender})
 
     def _ask_voters(self) -> None:
-        """Send the heartbeats of the newest round, if reads wait. Learners confirm nothing, so they get none."""
+        """Send the newest round's heartbeats if reads are pending. Learners can't confirm reads, so skip them."""
         if len(self._reads):
             self._send_heartbeats(self._raft.configuration.all_voters, self._reads.context)
 
@@ -346,34 +347,34 @@ class Leader:
         for gone in self.progress.keys() - configuration.members:
             del self.progress[gone]
         if raft.node_id not in configuration.all_voters:
-            # No majority counts a leader that is not a voter, so let the others elect one at once (thesis 4.2.2).
+            # This node is no longer a voter, so have a successor campaign immediately (thesis 4.2.2).
             self._tell_to_campaign(self._successor())
             raft.become_follower(raft.term, 0)
             return
         newcomers = configuration.members.difference(self.progress)
         for newcomer in newcomers:
-            # A new member counts as active, so that the quorum is not lost before it can answer.
+            # A new member counts as active, so that the quorum check doesn't fail before it can respond.
             self.replication.track(newcomer, recent_active=True)
         if self.transferee not in configuration.voters:
             self.transferee = 0
-        # A smaller majority may already have more entries.
+        # A smaller quorum may allow more entries to commit.
         if self._commit():
             self.replication.broadcast_append()
         else:
             for peer in self.replication.peers():
                 self.replication.send_append(peer, even_if_empty=peer in newcomers)
         self._release_reads()
-        # The new voters have to confirm the reads that still wait.
+        # The new voters must confirm the reads that are still pending.
         self._ask_voters()
 
     def _successor(self) -> int:
-        """Return the voter that is most likely to win: an active one, and of those the one with the longest log."""
+        """Return the voter most likely to win: prefer responsive, then recently active, then highest match index."""
         responsive, heard, progress = self.responsive, self.heard, self.progress
         voters = sorted(self._raft.configuration.voters)
         return max(voters, key=lambda voter: (voter in responsive, voter in heard, progress[voter].match))
 
     def leave_joint_if_due(self) -> None:
-        """Propose to leave an applied joint configuration, if it ends automatically."""
+        """Propose leaving the joint configuration if it has `auto_leave` and no change is pending."""
         if self._raft.configuration.auto_leave and not self.has_pending_change:
             # If the proposal is dropped, the next tick tries again.
             with suppress(ProposalDropped):

@@ -3,18 +3,18 @@
     1 ......... applied ........ committed ....................... last_index
     [      durable: LogReader               ][       unstable entries      ]
                                              ^ offset
-                                             [ handed out ][ not yet       ]
+                                             [ in a Ready ][ not yet       ]
 
 Invariants:
-- applied <= committed <= last_index (an entry may be committed before it is durable *here*);
-- only entries that are durable here are applied here: or the state machine could be ahead of its own log after a crash;
-- a membership change is applied and announced only when this disk has a commit index that covers it (`settled`), so no
-  crash takes a node back to a configuration with members that are gone for good. The same holds for the commands
-  that `must_settle` selects;
-- unstable entries are contiguous, and hide the LogReader's entries at or after `offset`;
-- a snapshot that waits to be installed hides all of the LogReader's entries: the log is the snapshot's (index, term)
-  and the unstable entries after it, and none of them is handed out to be applied;
-- unapplied entries are never compacted: first_index <= applied + 1.
+- applied <= committed <= last_index. An entry may be committed before it is durable *locally*.
+- Only locally durable entries are applied. Otherwise the state machine could be ahead of its log after a crash.
+- A membership change is applied and announced only once the persisted commit index covers it (`settled`). A crash thus
+  never reverts a node to a configuration with members that no longer exist. The same rule applies to the commands that
+  `must_settle` selects.
+- Unstable entries are contiguous, and shadow the LogReader's entries at or after `offset`.
+- A pending snapshot shadows all of the LogReader's entries. The log then consists of the snapshot's (index, term) and
+  the unstable entries after it, and no entries are returned for applying.
+- Unapplied entries are never compacted: the LogReader's first_index <= applied + 1.
 """
 
 from bisect import bisect_right
@@ -51,16 +51,16 @@ class Log:
         self._must_settle = must_settle
         self._unstable: list[Entry] = []
         self.last_index = reader.last_index()
-        """The newest index, stored because all parts of the core need it."""
+        """The index of the last entry, cached because the core reads it constantly."""
         self._offset = self.last_index + 1
         self._handed_out = self._offset
-        """First index that no `Ready` has contained."""
+        """First index not yet included in a `Ready` for persisting."""
         self.committed = committed
         self.applied = applied
         self._applying = applied
-        """Last index that a `Ready` has contained as committed."""
+        """Last index included in a `Ready` for applying."""
         self._unsettled_changes = self._changes_after(committed)
-        """Indexes of the membership changes and selected commands above the commit index on this disk, ascending."""
+        """Ascending indexes of the membership changes and `must_settle` commands above the persisted commit index."""
         self._snapshot: Snapshot | None = None
         """The snapshot at the start of the log, until it is installed."""
         self._snapshot_handed_out = False
@@ -70,17 +70,17 @@ class Log:
 
     @property
     def first_index(self) -> int:
-        """Return the oldest index that can be read."""
+        """The oldest index that can be read."""
         return self._reader.first_index() if self._snapshot is None else self._snapshot.index + 1
 
     @property
     def stable_index(self) -> int:
-        """Return the last index that is durable here."""
+        """The last index that is locally durable."""
         return self._offset - 1
 
     @property
     def last_term(self) -> int:
-        """Return the term of the newest entry."""
+        """The term of the newest entry."""
         return self.term(self.last_index)
 
     def term(self, index: int) -> int:
@@ -158,10 +158,10 @@ class Log:
         return index + len(entries)
 
     def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """Return the highest (index, its term) at or below `index` whose term is not above `term`.
+        """Return the highest (index, term) at or below `index` whose term does not exceed `term`.
 
-        The other log has `term` at `index`, so no entry of a higher term can match below it. One answer therefore skips
-        a whole term (thesis 10.2.1). The term is 0 where the log no longer has it.
+        The other log has `term` at `index`, so no earlier entry with a higher term can match. One response can
+        therefore skip a whole term (thesis 10.2.1). The returned term is 0 if the entry is compacted.
         """
         base = self.first_index - 1
         if index < base:
@@ -171,42 +171,42 @@ class Log:
         found = base + bisect_right(known, term, key=self.term) - 1
         return found, self.term(found) if found >= base else 0
 
-    # Making durable
+    # Persistence
 
     def unstable(self) -> tuple[Entry, ...]:
-        """Return the entries that no `Ready` has contained."""
+        """Return the entries not yet included in a `Ready`."""
         return tuple(self._unstable[self._handed_out - self._offset :])
 
     @property
     def has_unstable(self) -> bool:
-        """Return whether `unstable()` has entries."""
+        """Whether `unstable()` would return any entries."""
         return self._handed_out <= self.last_index
 
     def new_snapshot(self) -> Snapshot | None:
-        """Return the snapshot to install, if no `Ready` has contained it."""
+        """Return the pending snapshot, unless it was already included in a `Ready`."""
         return None if self._snapshot_handed_out else self._snapshot
 
     def handed_out(self) -> None:
-        """Note that a `Ready` contains all entries, and the snapshot."""
+        """Record that all entries and any pending snapshot have been included in a `Ready`."""
         self._handed_out = self.last_index + 1
         self._snapshot_handed_out = True
 
     def stable_to(self, index: int, term: int) -> None:
-        """Note that all entries up to (index, term) are on disk. Ignore it if that entry was replaced.
+        """Record that all entries up to (index, term) are durable. Do nothing if that entry was replaced.
 
-        At most one write is in progress, so an entry that was replaced and came back is the one on disk.
+        At most one write is in flight, so an entry that was replaced and then re-appended matches the one on disk.
         """
         if self._snapshot is None and self._offset <= index <= self.last_index and self.term(index) == term:
             del self._unstable[: index + 1 - self._offset]
             self._offset = index + 1
-            # An entry that was replaced and came back need not be written again.
+            # An entry that was replaced and then re-appended need not be written again.
             self._handed_out = max(self._handed_out, self._offset)
 
     # Snapshots
 
     @property
     def is_restoring(self) -> bool:
-        """Return whether a snapshot waits to be installed."""
+        """Whether a snapshot is waiting to be installed."""
         return self._snapshot is not None
 
     def restore(self, snapshot: Snapshot) -> None:
@@ -222,7 +222,7 @@ class Log:
         self.committed = self._applying = snapshot.index
 
     def installed(self, snapshot: Snapshot) -> None:
-        """Note that the state of `snapshot`, and a log that begins after it, are on disk."""
+        """Record that `snapshot` is durably installed, and that the on-disk log starts after it."""
         ensure(self.applied < snapshot.index, f"a snapshot at {snapshot.index} is installed over {self!r}")
         self.applied = snapshot.index
         # A newer snapshot may have arrived.
@@ -240,20 +240,21 @@ class Log:
 
     @property
     def settled(self) -> int:
-        """Return the last committed index that may be applied and announced.
+        """The last committed index that may be applied and announced.
 
-        It is below a membership change until this disk has a commit index that covers the change. Configurations take
-        effect when applied. After a crash, a node that did not know of a member's removal would wait for it forever.
+        It stays below a membership change or `must_settle` command until the persisted commit index covers that entry.
+        Configurations take effect when applied, so a node that forgot a member's removal in a crash could otherwise
+        wait for that member forever.
         """
         return min(self.committed, self._unsettled_changes[0] - 1) if self._unsettled_changes else self.committed
 
     @property
     def has_unsettled(self) -> bool:
-        """Return whether the commit index must be written even without other changes."""
+        """Whether the commit index must be persisted even if nothing else has changed."""
         return bool(self._unsettled_changes) and self._unsettled_changes[0] <= self.committed
 
     def settle(self, committed: int) -> bool:
-        """Note that this disk has the commit index `committed`. Return whether `settled` has risen."""
+        """Record that commit index `committed` is durable. Return whether `settled` has advanced."""
         before = self.settled
         if self._unsettled_changes:
             self._unsettled_changes = [index for index in self._unsettled_changes if index > committed]
@@ -273,7 +274,7 @@ class Log:
 
     @property
     def has_committed(self) -> bool:
-        """Return whether `next_committed` has entries."""
+        """Whether `next_committed` would return any entries."""
         return self._applying < min(self.settled, self.stable_index)
 
     def next_committed(self, max_bytes: int) -> Sequence[Entry]:
@@ -287,7 +288,7 @@ class Log:
         return entries
 
     def applied_to(self, index: int) -> None:
-        """Note that all entries up to `index` are applied."""
+        """Record that all entries up to `index` are applied."""
         is_next = self.applied <= index <= self._applying
         ensure(is_next, "applied {} is not between {} and {}", index, self.applied, self._applying)
         self.applied = index

@@ -1,4 +1,4 @@
-"""The interface of the durable log, for the core."""
+"""The interface through which the core reads the durable log."""
 
 from collections.abc import Sequence
 from typing import Protocol
@@ -7,7 +7,7 @@ from meteora.raft.entry import Entry
 
 
 class LogReader(Protocol):
-    """The durable part of the log. It answers from memory: the core never waits for a disk.
+    """The durable part of the log. Reads are served from memory, so the core never waits for the disk.
 
     The log covers first_index() to last_index(); an empty one has last_index() == first_index() - 1.
     """
@@ -15,7 +15,7 @@ class LogReader(Protocol):
     def first_index(self) -> int:
         """Return the index of the oldest entry, or of the next one in an empty log; 1 before the first compaction.
 
-        It can rise at any time, to at most one above the last applied index, and never falls.
+        It can increase at any time, up to the applied index + 1, and never decreases.
         """
         ...
 
@@ -24,9 +24,9 @@ class LogReader(Protocol):
         ...
 
     def term(self, index: int) -> int:
-        """Return the term of the entry at `index`, from first_index() - 1 (0 before the first ever) to last_index().
+        """Return the term at `index`, which may range from first_index() - 1 to last_index(). Index 0 has term 0.
 
-        Raise `meteora.raft.errors.Compacted` below, `InvariantViolation` above.
+        Raise `meteora.raft.errors.Compacted` below that range, and `InvariantViolation` above it.
         """
         ...
 

@@ -27,7 +27,7 @@ _CHANGE = struct.Struct(">BQ")
 
 
 class ChangeKind(IntEnum):
-    """The change of one node; the numbers are those of the public ConfChangeType."""
+    """The type of change to one node. The values match the public ConfChangeType."""
 
     ADD_VOTER = 0
     REMOVE = 1
@@ -38,22 +38,22 @@ class Transition(IntEnum):
     """Whether a change uses a joint configuration."""
 
     AUTO = 0
-    """Only if necessary: for more than one change. The joint configuration ends automatically."""
+    """Use a joint configuration only for multiple changes, and leave it automatically."""
     JOINT_IMPLICIT = 1
-    """Always; ends automatically."""
+    """Always use a joint configuration, and leave it automatically."""
     JOINT_EXPLICIT = 2
-    """Always; ends when an empty change is proposed."""
+    """Always use a joint configuration, and leave it only through an empty change."""
 
 
 class Change(NamedTuple):
-    """The change of one node."""
+    """A change to one node's membership."""
 
     kind: ChangeKind
     node_id: int
 
 
 class ConfChange(NamedTuple):
-    """A proposed change of membership. Without changes, it ends the joint configuration."""
+    """A proposed membership change. With empty `changes`, it leaves the joint configuration."""
 
     changes: tuple[Change, ...] = ()
     transition: Transition = Transition.AUTO
@@ -62,12 +62,12 @@ class ConfChange(NamedTuple):
 
     @property
     def is_leave_joint(self) -> bool:
-        """Return whether this change only ends a joint configuration."""
+        """Whether this change only leaves a joint configuration."""
         return not self.changes
 
     @property
     def enters_joint(self) -> bool:
-        """Return whether the configuration after this change is a joint one."""
+        """Whether this change enters a joint configuration."""
         return len(self.changes) > 1 or (bool(self.changes) and self.transition is not Transition.AUTO)
 
     def encode(self) -> bytes:
@@ -106,21 +106,21 @@ class Configuration(NamedTuple):
 
     @property
     def is_joint(self) -> bool:
-        """Return whether two majorities must agree."""
+        """Whether this is a joint configuration, in which two majorities must agree."""
         return bool(self.outgoing)
 
     @property
     def all_voters(self) -> frozenset[int]:
-        """Return the voters of both halves."""
+        """The incoming and outgoing voters."""
         return self.voters | self.outgoing
 
     @property
     def members(self) -> frozenset[int]:
-        """Return all nodes that receive the log."""
+        """All nodes that receive the log."""
         return self.voters | self.outgoing | self.learners
 
     def committed(self, matched: Mapping[int, int]) -> int:
-        """Return the highest index that the voters' majorities have."""
+        """Return the highest index that a quorum has reached."""
         return joint_committed(self.voters, self.outgoing, matched)
 
     def vote_result(self, votes: Mapping[int, bool]) -> VoteResult:
@@ -128,7 +128,7 @@ class Configuration(NamedTuple):
         return joint_vote(self.voters, self.outgoing, votes)
 
     def has_majority(self, nodes: Iterable[int]) -> bool:
-        """Return whether these nodes can commit and elect without the others."""
+        """Return whether `nodes` form a quorum."""
         return self.vote_result(dict.fromkeys(nodes, True)) is VoteResult.WON
 
     def after(self, change: ConfChange) -> "Configuration":

@@ -1,7 +1,7 @@
 """Messages between nodes, as plain data.
 
-All kinds have one type. The meaning of a field depends on the kind, as described in `MessageKind`. The sender and
-receiver are node ids; 0 is no node.
+All kinds share one type. The meaning of a field depends on the kind, as described in `MessageKind`. The sender and
+receiver are node ids, where 0 means no node.
 """
 
 from enum import IntEnum
@@ -12,35 +12,34 @@ from meteora.raft.snapshot import Snapshot
 
 
 class MessageKind(IntEnum):
-    """The kinds of messages. Peers exchange the numbers, which are never reused."""
+    """The message kinds. The values are part of the wire protocol, and are never reused."""
 
     PROPOSE = 1
     """Follower to leader. entries: data and kind to append, without a term and index."""
     APPEND = 2
-    """Leader to peer. index, log_term: the entry before the first of entries; commit."""
+    """Leader to peer. index, log_term: the entry that precedes `entries`; commit: the commit index."""
     APPEND_RESPONSE = 3
-    """index: last matching index; with reject, the rejected index, and hint, log_term: the next place to try.
-    Without reject, log_term is the term at index if the sender has not compared that entry, and else 0; releases up to
-    0.5.0 always send 0. The core then ignores hint, and nodes mark in it that they have watches."""
+    """Peer to leader. With reject, index is the rejected index, and hint, log_term identify the entry to try next.
+    Otherwise, index is the last matching index, and log_term is its term if the sender has not verified the match, or 0
+    (always 0 in releases up to 0.5.0). The core then ignores hint, which nodes use to signal that they have watches.
+    """
     VOTE = 4
     """Candidate to voter. index, log_term: the candidate's last entry; commit, hint: the candidate's commit index and
     the term there; context: TRANSFER if the leader has asked for the campaign."""
     VOTE_RESPONSE = 5
-    """reject, and with it commit, hint, as in VOTE."""
+    """Voter to candidate. reject: the vote is denied; commit, hint: on rejection, the voter's values, as in VOTE."""
     PRE_VOTE = 6
-    """As VOTE, with the term of a possible campaign. It changes neither the receiver's term nor its vote (thesis 9.6).
-    """
+    """Like VOTE, but with a prospective term. The receiver neither enters that term nor records a vote (thesis 9.6)."""
     PRE_VOTE_RESPONSE = 7
-    """As VOTE_RESPONSE. term: the requested term if granted, the voter's own if rejected."""
+    """Like VOTE_RESPONSE. term: the requested term if granted, the voter's own if rejected."""
     HEARTBEAT = 8
-    """Leader to peer. commit: never beyond the peer's matching index; context: a round of reads, the tick of a lease,
-    or empty."""
+    """Leader to peer. commit: capped at the peer's match index; context: a ReadIndex round, a lease tick, or empty."""
     HEARTBEAT_RESPONSE = 9
-    """context: that of the heartbeat."""
+    """Peer to leader. context: echoed from the heartbeat, except for a lease tick if lease reads are disabled."""
     READ_INDEX = 10
     """Follower to leader. context: the follower's id for its read (thesis 6.4); log_term: the follower's term, or 0."""
     READ_INDEX_RESPONSE = 11
-    """index: the read may be served when this is applied; context."""
+    """Leader to follower. index: the index to apply before serving the read; context: echoed from the request."""
     TIMEOUT_NOW = 12
     """Leader to its chosen successor: campaign at once (thesis 3.10)."""
     TRANSFER_LEADER = 13
@@ -51,7 +50,7 @@ class MessageKind(IntEnum):
 
 
 TRANSFER = b"transfer"
-"""Context of a vote request that the leader has asked for: leader stickiness doesn't apply to it."""
+"""The context of a vote request during a leadership transfer, which bypasses leader stickiness."""
 
 
 class Message(NamedTuple):
@@ -61,7 +60,7 @@ class Message(NamedTuple):
     sender: int
     receiver: int
     term: int = 0
-    index: int = 0  # type: ignore[assignment]  # hides tuple.index, which nobody asks of a message
+    index: int = 0  # type: ignore[assignment]  # shadows tuple.index, which is unused here
     log_term: int = 0
     commit: int = 0
     entries: tuple[Entry, ...] = ()
@@ -72,7 +71,7 @@ class Message(NamedTuple):
 
 
 class HardState(NamedTuple):
-    """The state that must survive a crash, beside the log. Term and vote are fsynced before messages contain them."""
+    """The durable state other than the log. Term and vote are fsynced before messages that depend on them are sent."""
 
     term: int = 0
     vote: int = 0

@@ -20,7 +20,7 @@ class ProgressState(Enum):
     PROBE = "probe"
     """One message at a time: the matching index is unknown."""
     REPLICATE = "replicate"
-    """Ahead of the acknowledgements."""
+    """Pipelined appends, sent without waiting for acknowledgements."""
     SNAPSHOT = "snapshot"
     """No appends: the peer is getting a snapshot."""
 
@@ -39,11 +39,11 @@ class Inflights:
 
     @property
     def is_full(self) -> bool:
-        """Return whether the window is full. The last message may exceed the bytes, so that large ones are sent."""
+        """Whether the window is full. The last message may exceed the byte limit, so large ones can still be sent."""
         return len(self._window) >= self._max_messages or self._bytes >= self._max_bytes
 
     def add(self, last_index: int, size_bytes: int) -> None:
-        """Note a message that was sent."""
+        """Record a sent message."""
         ensure(not self.is_full, "a message was sent beyond the window")
         self._window.append((last_index, size_bytes))
         self._bytes += size_bytes
@@ -85,21 +85,21 @@ class Progress:
         self.state = ProgressState.PROBE
         self.inflights = inflights
         self.recent_active = recent_active
-        """Whether the peer has answered since the last check of the quorum."""
+        """Whether the peer has responded since the last quorum check."""
         self.answers = 0
-        """Answers of the peer in this term."""
+        """Number of responses from the peer in this term."""
         self.was_active = False
-        """Whether the peer answered between that check and the one before."""
+        """Whether the peer responded between the last two quorum checks."""
         self.responsive_ticks = 0
-        """Ticks for which the peer's last answer still shows that it runs. A lost message ends them."""
+        """Remaining ticks for which the peer counts as responsive. Reset to 0 when it is reported unreachable."""
         self.paused = False
-        """Whether to wait for an answer, or a heartbeat's answer, before the next append."""
+        """Whether the next append must wait for an append or heartbeat response."""
         self.has_probed = False
-        """Whether a probe at `next` may be in flight. Repetitions carry no entries, which would fill a slow link."""
+        """Whether a probe at `next` may be in flight. Retries carry no entries, to avoid saturating a slow link."""
         self.fetching = False
         """Whether the peer's next entries are being read from disk."""
         self.snapshot_index = 0
-        """Index of the snapshot in transfer; 0 if there is none."""
+        """Index of the snapshot being sent, or 0 before its transfer starts. Only used in the SNAPSHOT state."""
 
     def __repr__(self) -> str:
         marks = " paused" * self.paused + " inactive" * (not self.recent_active)
@@ -110,7 +110,7 @@ class Progress:
         self._enter(ProgressState.PROBE, self.match + 1)
 
     def become_replicate(self) -> None:
-        """Send ahead of the acknowledgements."""
+        """Pipeline appends without waiting for acknowledgements."""
         self._enter(ProgressState.REPLICATE, self.match + 1)
 
     def become_snapshot(self) -> None:
@@ -119,10 +119,10 @@ class Progress:
         self.snapshot_index = 0
 
     def snapshot_finished(self, *, ok: bool) -> None:
-        """Note the end of a transfer, unless the peer's acknowledgement has come first.
+        """Return to probing after a snapshot transfer, unless the peer's acknowledgement arrived first.
 
-        In both cases, the next append waits: for the peer's acknowledgement of the snapshot, or for a heartbeat's
-        answer. So a peer that can't install it is not tried in a loop.
+        Whether or not the transfer succeeded, the next append waits for that acknowledgement or a heartbeat response.
+        This avoids a tight retry loop with a peer that can't install the snapshot.
         """
         if self.state is ProgressState.SNAPSHOT:
             self._enter(ProgressState.PROBE, max(self.match, self.snapshot_index if ok else 0) + 1)
@@ -136,24 +136,24 @@ class Progress:
         self.inflights.clear()
 
     def sent(self, count: int, size_bytes: int) -> None:
-        """Note that an append with `count` entries was sent."""
+        """Record that an append with `count` entries was sent."""
         if self.state is ProgressState.PROBE:
             self.paused = self.has_probed = True
             return
         if count:
             self.next += count
             self.inflights.add(self.next - 1, size_bytes)
-        # With a full window, one empty append sends the commit index and asks for an answer. The next one waits for a
-        # heartbeat's answer.
+        # While the window is full, each heartbeat response allows one empty append, which carries the commit index and
+        # prompts a response.
         self.paused = self.inflights.is_full
 
     def unreachable(self) -> None:
-        """Note that messages to the peer may be lost."""
+        """Fall back from replicating to probing, because messages to the peer may have been lost."""
         if self.state is ProgressState.REPLICATE:
             self.become_probe()
 
     def acknowledged(self, index: int) -> bool:
-        """Note that the peer has all entries up to `index`. Return whether that is new."""
+        """Record that the peer has all entries up to `index`. Return whether `match` advanced."""
         self.next = max(self.next, index + 1)
         if index <= self.match:
             return False
@@ -162,9 +162,9 @@ class Progress:
         return True
 
     def rejected(self, index: int, probe_at: int) -> bool:
-        """Note that the peer rejected an append after `index` and may match at `probe_at`.
+        """Record that the peer rejected an append after `index` and may match at `probe_at`.
 
-        Return False if the answer is outdated: it was reordered, or a newer message has made it obsolete.
+        Return False if the rejection is stale: it was reordered, or a newer message has superseded it.
         """
         if self.state is ProgressState.SNAPSHOT:
             return False

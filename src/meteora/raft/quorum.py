@@ -1,8 +1,7 @@
-"""Majorities: the committed index, and the result of a vote.
+"""Quorum arithmetic: the committed index, and the result of a vote.
 
-These are pure functions over one majority (a set of voters) or two (a joint configuration, where both must agree;
-thesis 4.3). An empty majority agrees to everything, so that an ordinary configuration is a joint one with an empty
-half.
+These are pure functions over one set of voters, or two in a joint configuration, where a majority of each must agree
+(thesis 4.3). An empty set agrees to everything, so an ordinary configuration is a joint one with an empty half.
 """
 
 from collections.abc import Collection, Mapping
@@ -10,7 +9,7 @@ from enum import Enum
 from typing import Final
 
 EVERYTHING: Final = (1 << 64) - 1
-"""The index that an empty majority has committed."""
+"""The committed index of an empty voter set, which imposes no limit."""
 
 
 class VoteResult(Enum):
@@ -22,7 +21,7 @@ class VoteResult(Enum):
 
 
 def majority_committed(voters: Collection[int], matched: Mapping[int, int]) -> int:
-    """Return the highest index that a majority of `voters` has; voters missing in `matched` have none."""
+    """Return the highest index that a majority of `voters` has reached. Voters not in `matched` count as 0."""
     if not voters:
         return EVERYTHING
     indexes = sorted(matched.get(voter, 0) for voter in voters)
@@ -30,7 +29,7 @@ def majority_committed(voters: Collection[int], matched: Mapping[int, int]) -> i
 
 
 def majority_vote(voters: Collection[int], votes: Mapping[int, bool]) -> VoteResult:
-    """Return the result of one vote among `voters`; voters missing in `votes` have not answered."""
+    """Return the result of a vote among `voters`. Voters not in `votes` have not responded."""
     granted = sum(1 for voter in voters if votes.get(voter) is True)
     refused = sum(1 for voter in voters if votes.get(voter) is False)
     needed = len(voters) // 2 + 1 if voters else 0

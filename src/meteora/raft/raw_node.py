@@ -33,7 +33,7 @@ _WITHOUT_TERM = frozenset({MessageKind.PROPOSE, MessageKind.READ_INDEX, MessageK
 
 
 _new: Final = tuple.__new__
-"""Makes a named tuple of all its fields, in a quarter of the time that its class takes."""
+"""Builds a named tuple from all its fields, four times as fast as calling the class."""
 
 
 class RoleName(Enum):
@@ -65,7 +65,7 @@ class Status(NamedTuple):
     last_index: int
     configuration: Configuration
     peers: dict[int, PeerStatus]
-    """Empty unless this node leads."""
+    """Each member's replication status. Empty unless this node is the leader."""
 
 
 class RawNode:
@@ -102,7 +102,7 @@ class RawNode:
         )
         self._persisting: Persist | None = None
         self._own_messages: tuple[Message, ...] = ()
-        """Messages to this node itself, for the time when the current write is durable."""
+        """Self-addressed messages, delivered once the current write is durable."""
         self._term_and_vote = (hard_state.term, hard_state.vote)
 
     def __repr__(self) -> str:
@@ -111,12 +111,12 @@ class RawNode:
     # Events
 
     def tick(self) -> None:
-        """Process one unit of time."""
+        """Advance the logical clock by one tick."""
         self._raft.tick()
 
     def step(self, message: Message) -> None:
         """Process a message from a peer. Raise `ProposalDropped` for a proposal that can't be accepted."""
-        # Without `ensure`, which would format each message, entries included, even if all is well.
+        # Avoid `ensure` here: it would require formatting every message, including its entries.
         if message.sender == self._raft.node_id:
             raise InvariantViolation(f"received a message from this node itself: {message_text(message)}")
         if message.term <= 0 and message.kind not in _WITHOUT_TERM:
@@ -132,10 +132,10 @@ class RawNode:
         self._propose(tuple([new_entry(0, 0, payload, EntryKind.COMMAND) for payload in payloads]))
 
     def propose_conf_change(self, change: ConfChange) -> None:
-        """Propose a change of membership; only at the leader.
+        """Propose a membership change. Only the leader accepts one.
 
-        Raise `ChangePending` if another one is unapplied, `InvalidConfChange` if this one is impossible,
-        `ProposalDropped` if this node doesn't lead, or accepts no proposals now.
+        Raise `ChangePending` if another change may be unapplied, `InvalidConfChange` if this one is invalid, or
+        `ProposalDropped` if this node is not the leader or currently rejects proposals.
         """
         role = self._raft.role
         if not isinstance(role, Leader):
@@ -148,34 +148,34 @@ class RawNode:
         self._raft.step(_new(Message, (MessageKind.PROPOSE, me, me, 0, 0, 0, 0, entries, False, 0, b"", None)))
 
     def read_index(self, context: bytes) -> None:
-        """Request the index from which a read may be served. The answer is a `ReadState` with this context.
+        """Request the index at which a read may be served. The result is a `ReadState` with this context.
 
-        There is no answer without a leader, or if a message is lost: ask again then. Different reads must have
-        different contexts, on all nodes together.
+        The request is silently dropped if there is no leader or a message is lost, so the caller must retry. Each read
+        needs a context that is unique across the cluster.
         """
         me = self._raft.node_id
         self._raft.step(Message(MessageKind.READ_INDEX, me, me, context=context))
 
     def transfer_leader(self, node_id: int) -> None:
-        """Request that `node_id` lead. The leader cancels the transfer after an election timeout."""
+        """Request a leadership transfer to `node_id`. The leader cancels it after an election timeout."""
         me = self._raft.node_id
         self._raft.step(Message(MessageKind.TRANSFER_LEADER, me, me, index=node_id))
 
     def campaign(self) -> None:
-        """Start an election without waiting for the timeout; with lease reads, only without a leader."""
+        """Start an election without waiting for the timeout, unless this node is bound by a leader's lease."""
         if not self._raft.is_bound_by_leader_lease:
             self._raft.campaign(pre_vote=True)
 
     def forget_leader(self) -> None:
-        """Forget a leader that is known to be gone, and vote for another without waiting for the timeout.
+        """Forget a leader that is known to be down, so that this node can vote without waiting for the timeout.
 
-        Without effect on a leader or a candidate, and with lease reads.
+        Has no effect on a leader or a candidate, or if lease reads are enabled.
         """
         if isinstance(self._raft.role, Follower):
             self._raft.role.forget_leader()
 
     def unreachable(self, peer: int) -> None:
-        """Note that messages to `peer` may be lost."""
+        """Report that messages to `peer` may have been lost."""
         if isinstance(self._raft.role, Leader):
             self._raft.role.replication.peer_unreachable(peer)
 
@@ -183,7 +183,7 @@ class RawNode:
 
     @property
     def has_ready(self) -> bool:
-        """Return whether `ready()` has work."""
+        """Whether `ready()` would return any work."""
         raft = self._raft
         return bool(
             raft.messages
@@ -207,7 +207,7 @@ class RawNode:
         )
 
     def ready(self) -> Ready:
-        """Return the next work, and forget it."""
+        """Return the next batch of work. Each item is returned only once."""
         raft = self._raft
         committed = raft.log.next_committed(raft.settings.max_apply_bytes)
         if isinstance(raft.role, Leader):
@@ -237,9 +237,9 @@ class RawNode:
         return self._persisting
 
     def persisted(self, persist: Persist) -> None:
-        """Note that the data of `persist` is durable and in the reader, and its snapshot, if any, installed.
+        """Report that `persist` is durable and visible to the reader, and that its snapshot, if any, is installed.
 
-        After a snapshot, the configuration and the applied index are the snapshot's.
+        A snapshot also sets the configuration and the applied index.
         """
         ensure(persist is self._persisting, "persisted: not the write that is in flight")
         self._persisting = None
@@ -255,73 +255,74 @@ class RawNode:
             self._raft.step(message)
 
     def fetched(self, fetch: Fetch, entries: Sequence[Entry]) -> None:
-        """Take the entries of `fetch`; none if they could not be read."""
+        """Deliver the entries read for `fetch`. Pass an empty sequence if they could not be read."""
         if isinstance(self._raft.role, Leader):
             self._raft.role.replication.fetched(fetch, entries)
 
     @property
     def is_restoring(self) -> bool:
-        """Return whether an accepted snapshot waits to be installed."""
+        """Whether an accepted snapshot is waiting to be installed."""
         return self._raft.log.is_restoring
 
     def snapshot_started(self, peer: int, snapshot: Snapshot) -> Message | None:
-        """Begin the transfer of a snapshot, not older than the log's start, to a peer in `Ready.snapshots_wanted`.
+        """Report the start of a snapshot transfer to a peer in `Ready.snapshots_wanted`.
 
-        Return the message that the peer's node passes to its core when the whole snapshot is on its disk. Return None
-        if the snapshot is no longer needed: this node does not lead, or the peer has caught up or was removed.
+        The snapshot must not be older than the log's start. Return the message that the peer passes to its core once
+        the whole snapshot is on its disk. Return None if the snapshot is no longer needed: this node is not the leader,
+        or the peer has caught up or was removed.
         """
         role = self._raft.role
         return role.replication.snapshot_started(peer, snapshot) if isinstance(role, Leader) else None
 
     def snapshot_finished(self, peer: int, *, ok: bool) -> None:
-        """Note that the peer's core has got its snapshot, or that the transfer has failed.
+        """Report that the peer's core has received the snapshot, or that the transfer has failed.
 
-        After a failure, the peer is tried again at its next answer to a heartbeat.
+        After a failure, the leader retries on the peer's next heartbeat response.
         """
         if isinstance(self._raft.role, Leader):
             self._raft.role.replication.snapshot_finished(peer, ok=ok)
 
     def apply_conf_change(self, change: ConfChange) -> Configuration:
-        """Apply a committed change of membership. Return the new configuration.
+        """Apply a committed membership change, and return the new configuration.
 
-        Raise `InvalidConfChange` if it does not fit the current one; then it has no effect, on any replica.
+        Raise `InvalidConfChange` if it is invalid in the current configuration. It then has no effect on any replica.
         """
         configuration = self._raft.configuration.after(change)
         self._raft.switch_to(configuration)
         return configuration
 
     def set_stranger(self, *, is_stranger: bool) -> None:
-        """Set whether the configuration has another node under this one's id, or none: then this node must not vote."""
+        """Set whether this instance is missing from the configuration. If so, it neither votes nor campaigns."""
         self._raft.is_stranger = is_stranger
 
     def applied(self, index: int) -> None:
-        """Note that all entries up to `index` are applied."""
+        """Report that all entries up to `index` are applied."""
         self._raft.applied_to(index)
 
     # State
 
     @property
     def leader_id(self) -> int:
-        """Return the leader that this node knows; 0 if none."""
+        """The leader's id, or 0 if unknown."""
         return self._raft.leader_id
 
     @property
     def term(self) -> int:
-        """Return the current term."""
+        """The current term."""
         return self._raft.term
 
     @property
     def last_index(self) -> int:
-        """Return the index of the last entry, durable or not."""
+        """The index of the last entry, durable or not."""
         return self._raft.log.last_index
 
     @property
     def commit_index(self) -> int:
-        """Return the index of the last entry that this node knows to be committed."""
+        """The index of the last entry that this node knows to be committed."""
         return self._raft.log.committed
 
     def committed_entries(self, low: int) -> Sequence[Entry]:
-        """Return the next committed entries from an unapplied index on; none if the first is not in memory."""
+        """Return a batch of committed entries starting at the unapplied index `low`. Empty if it isn't in memory."""
         log = self._raft.log
         if log.is_restoring or low > log.committed:
             return ()
@@ -329,7 +330,7 @@ class RawNode:
 
     @property
     def is_in_touch(self) -> bool:
-        """Return whether a majority answers this leader, or this follower has heard its leader in the last tick."""
+        """Whether this leader has a responsive quorum, or this follower heard from its leader within one tick."""
         raft = self._raft
         if isinstance(raft.role, Leader):
             return raft.configuration.has_majority(raft.role.responsive | {raft.node_id})
@@ -337,12 +338,12 @@ class RawNode:
 
     @property
     def leads(self) -> bool:
-        """Return whether this node leads the current term, as far as it knows."""
+        """Whether this node considers itself the leader."""
         return isinstance(self._raft.role, Leader)
 
     @property
     def role(self) -> RoleName:
-        """Return the role of this node in the current term."""
+        """This node's role in the current term."""
         match self._raft.role:
             case Leader():
                 return RoleName.LEADER
@@ -353,33 +354,33 @@ class RawNode:
 
     @property
     def configuration(self) -> Configuration:
-        """Return the applied configuration."""
+        """The applied configuration."""
         return self._raft.configuration
 
     @property
     def has_pending_change(self) -> bool:
-        """Return whether a change of membership may be in progress; False if this node doesn't lead."""
+        """Whether a membership change may be in progress. Always False on a non-leader."""
         return isinstance(self._raft.role, Leader) and self._raft.role.has_pending_change
 
     @property
     def heard(self) -> frozenset[int]:
-        """Return the members that were active within the last one to two election timeouts; none on a follower."""
+        """The members that were active within the last one to two election timeouts. Empty on a non-leader."""
         return self._raft.role.heard if isinstance(self._raft.role, Leader) else frozenset()
 
     @property
     def answers(self) -> dict[int, int]:
-        """Return how often each member has answered this leader; nothing on a follower."""
+        """The number of responses from each member in this term. Empty on a non-leader."""
         role = self._raft.role
         return {peer: each.answers for peer, each in role.progress.items()} if isinstance(role, Leader) else {}
 
     @property
     def responsive(self) -> frozenset[int]:
-        """Return the members that answer the present heartbeats; none on a follower."""
+        """The members currently responding to heartbeats. Empty on a non-leader."""
         return self._raft.role.responsive if isinstance(self._raft.role, Leader) else frozenset()
 
     @property
     def transferee(self) -> int:
-        """Return the node that this leader is transferring leadership to; 0 if none."""
+        """The target of the leadership transfer in progress, or 0."""
         return self._raft.role.transferee if isinstance(self._raft.role, Leader) else 0
 
     def status(self) -> Status:

@@ -10,22 +10,23 @@ from meteora.raft.snapshot import Snapshot
 
 
 class Persist(NamedTuple):
-    """One write to the log: fsync it, then send its messages, then tell `RawNode.persisted`."""
+    """One write to the log: fsync it, then send its messages, then call `RawNode.persisted`."""
 
     hard_state: HardState | None
-    """The new hard state; None if neither term nor vote changed and there are no entries. The commit index alone needs
-    an fsync only if it covers an entry that must settle; otherwise a node learns it again after a crash."""
+    """The new hard state, or None if there is nothing to write. A commit index change alone needs an fsync only if it
+    covers a membership change or a `must_settle` command. Otherwise, the node relearns it after a crash.
+    """
     entries: tuple[Entry, ...]
-    """Entries to append after entries[0].index - 1; the log's old entries from there on are dropped."""
+    """Entries to append. They replace any existing entries from entries[0].index onward."""
     messages: tuple[Message, ...]
-    """Messages about the data of this write: they must not be sent before it is durable."""
+    """Messages that must not be sent until this write is durable."""
     snapshot: Snapshot | None = None
     """Snapshot to install before the entries are appended. Its state replaces the state machine's, and its (index,
     term) replaces the log. It contains all entries that were handed out but are not applied."""
 
     @property
     def writes(self) -> bool:
-        """Return whether there is data to write; if not, the messages may be sent at once."""
+        """Whether there is data to write. If not, the messages may be sent immediately."""
         return self.hard_state is not None or bool(self.entries) or self.snapshot is not None
 
 
@@ -39,12 +40,12 @@ class Fetch(NamedTuple):
 
 
 class Ready(NamedTuple):
-    """The next work. `meteora.node` defines its order."""
+    """A batch of work for the node. `meteora.node` defines the processing order."""
 
     messages: Sequence[Message]
     """Messages that may be sent at once, before any data is durable."""
     persist: Persist | None
-    """None if there is no data to write, or if the previous write is not durable."""
+    """The next write. None if no data or messages are waiting for one, or the previous write is still in flight."""
     committed: Sequence[Entry]
     """Entries to apply, in this order; all of them are durable here."""
     read_states: Sequence[ReadState]

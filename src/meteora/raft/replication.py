@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Replication:
-    """The appends and snapshots of one leader to its peers."""
+    """The sender of a leader's appends and snapshots."""
 
     def __init__(self, raft: "Raft") -> None:
         self._raft = raft
@@ -87,8 +87,8 @@ class Replication:
             return
         progress.fetching = False
         if not entries:
-            return  # The next heartbeat's answer tries again. An immediate retry would loop on a failing disk.
-        # The entries may have been replaced, if this node has lost and won the leadership since.
+            return  # Retry on the next heartbeat response. An immediate retry would loop on a failing disk.
+        # The entries may have been replaced if this node lost and regained leadership during the fetch.
         log = self._raft.log
         is_current = log.matches(entries[-1].index, entries[-1].term) and fetch.low >= log.first_index
         if is_current and progress.next == fetch.low and not progress.paused:
@@ -97,7 +97,7 @@ class Replication:
             self.send_append(fetch.peer, even_if_empty=False)
 
     def go_on(self, progress: Progress) -> None:
-        """Continue after the last acknowledged entry."""
+        """Update a peer's replication state after an acknowledgement."""
         match progress.state:
             case ProgressState.REPLICATE:
                 progress.inflights.free_up_to(progress.match)
@@ -105,33 +105,32 @@ class Replication:
                 progress.become_replicate()
             case ProgressState.SNAPSHOT if progress.match + 1 >= self._raft.log.first_index:
                 progress.become_replicate()
-            # Otherwise it is an old answer, sent before the snapshot.
+            # Otherwise the response is stale: it predates the snapshot.
 
     def handle_rejection(self, message: Message, progress: Progress) -> None:
         """Probe an earlier index for the place where the logs match."""
         probe_at = message.hint
         if message.log_term:
-            # The peer has sent its term there: skip all of the leader's entries of higher terms at once.
+            # The hint includes the peer's term, so skip all of the leader's entries with higher terms at once.
             probe_at, _ = self._raft.log.find_conflict_by_term(message.hint, message.log_term)
         if progress.rejected(message.index, probe_at):
             self.send_append(message.sender)
 
     def peer_unreachable(self, peer: int) -> None:
-        """Note that messages to this peer may be lost: probe its log before sending ahead again."""
+        """Mark the peer as unresponsive, and probe its log before pipelining again."""
         progress = self.progress.get(peer)
         if progress is not None:
             progress.responsive_ticks = 0
             progress.unreachable()
 
     def _want_snapshot(self, peer: int, progress: Progress) -> None:
-        # A peer that does not answer heartbeats can't take a snapshot. When it answers again, this method is called
-        # again.
+        # An inactive peer can't receive a snapshot. Its next heartbeat response triggers another attempt.
         if progress.recent_active:
             progress.become_snapshot()
             self._raft.snapshots_wanted.append(peer)
 
     def snapshot_started(self, peer: int, snapshot: Snapshot) -> Message | None:
-        """Return the message that goes with `snapshot` to a peer that waits for one; None if it does not."""
+        """Return the SNAPSHOT message for `peer`, or None if the peer is not waiting for a snapshot."""
         raft, progress = self._raft, self.progress.get(peer)
         ensure(
             snapshot.index <= raft.log.committed,
@@ -143,7 +142,7 @@ class Replication:
         return Message(MessageKind.SNAPSHOT, raft.node_id, peer, raft.term, snapshot=snapshot)
 
     def snapshot_finished(self, peer: int, *, ok: bool) -> None:
-        """Note that the transfer of the snapshot has succeeded or failed."""
+        """Record that the snapshot transfer has succeeded or failed."""
         progress = self.progress.get(peer)
         if progress is not None:
             progress.snapshot_finished(ok=ok)

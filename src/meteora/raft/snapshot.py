@@ -12,7 +12,7 @@ from meteora.raft.membership import Configuration
 class Snapshot(NamedTuple):
     """The state after all entries up to `index`, all of them committed."""
 
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody asks of a snapshot
+    index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused here
     term: int
     """Term of the entry at `index`."""
     configuration: Configuration

@@ -19,13 +19,13 @@ def _kind(kind: MessageKind) -> str:
 
 
 def data_text(data: bytes) -> str:
-    """Return bytes for people: quoted, and cut if long."""
+    """Format bytes for display: quoted, and truncated if long."""
     shown = data[:_SHOWN_DATA_BYTES].decode("latin-1").encode("unicode_escape").decode("ascii").replace('"', '\\"')
     return f'"{shown}"' if len(data) <= _SHOWN_DATA_BYTES else f'"{shown}…" ({len(data)} bytes)'
 
 
 def change_text(change: ConfChange) -> str:
-    """`+n4`, `-n1 learner+n5 (joint implicit)`, `leave joint`."""
+    """Format a membership change, such as `+n4`, `-n1 learner+n5 (joint implicit)` or `leave joint`."""
     if change.is_leave_joint:
         return "leave joint"
     parts = [f"{_SIGNS[kind]}n{node_id}" for kind, node_id in change.changes]
@@ -105,7 +105,7 @@ _PARTS = {
 
 
 def configuration_text(configuration: Configuration) -> str:
-    """`voters=(1 2 3) outgoing=(1) learners=(4)`: only what is not empty."""
+    """Format a configuration as `voters=(1 2 3) outgoing=(1) learners=(4)`, omitting empty sets."""
     parts = []
     for name in ("voters", "outgoing", "learners", "learners_next"):
         nodes = getattr(configuration, name)
@@ -115,5 +115,5 @@ def configuration_text(configuration: Configuration) -> str:
 
 
 def snapshot_text(snapshot: Snapshot) -> str:
-    """`7@1 voters=(1 2 3)`."""
+    """Format a snapshot as `7@1 voters=(1 2 3)`."""
     return f"{snapshot.index}@{snapshot.term} {configuration_text(snapshot.configuration)}"

@@ -1,1 +1,1 @@
-"""The only room that knows RocksDB: the wrapper, the raft log, and the data directory that holds them."""
+"""Storage: the Raft log, the data directory, and the RocksDB wrapper. No other package imports rocksdict."""

@@ -1,4 +1,4 @@
-"""Fills a scratch database from a stream of records, in bounded memory."""
+"""Bulk loading of a scratch database from a stream of records, in bounded memory."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -19,7 +19,7 @@ Write = tuple[bytes, bytes | None]
 
 
 def write_all(database: Rocks, writes: Iterable[Write]) -> None:
-    """Apply the writes in their order, in batches of a mebibyte; blocks. Raises `DiskFull` or `DiskFailure`."""
+    """Apply the writes in order, in batches of about 1 MiB. Blocks. Raises `DiskFull` or `DiskFailure`."""
     batch = WriteBatch()
     for key, record in writes:
         if record is None:

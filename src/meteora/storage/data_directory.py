@@ -1,15 +1,16 @@
-"""The locked store of a node, and the changes to its identity and markers. `meteora.storage.layout` lists its files.
+"""A node's locked store, and updates to its identity and markers. `meteora.storage.layout` lists the files.
 
     identity-in-state           the instance id, as a decimal line, once the state on disk names that instance
-    catching-up                 the node has a place in a cluster, and has never caught up with it. The file is empty,
-                                or has the role of the member that the node is about to replace (voter or replica),
-                                or the witnesses of its state: a line "witness INSTANCE_ID" for each, in 16 hex digits
+    catching-up                 marks a new member that has never caught up with its cluster. The file is empty,
+                                or holds the role of the member that the node is about to replace (voter or replica),
+                                or lists the unconfirmed members of its state: one line "witness INSTANCE_ID" each,
+                                with the id in 16 hex digits
 
-A crash may lose `promises` and `identity-in-state`. Every other change is one atomic rename, fsynced, and a crash
-between two of them leaves a directory that opens:
+A crash may lose `promises` and `identity-in-state`. Every other file is written by an atomic, fsynced rename, and the
+directory can be opened after a crash between any two changes:
 
-- `identity` comes first and goes last: raft/ or kv/ without it are not ours to touch.
-- An aside directory without `identity` in it is unfinished; setting aside goes on with it.
+- `identity` is created first and removed last. Without it, raft/ and kv/ are not treated as this node's data.
+- A removed-* or damaged-* directory without `identity` is incomplete. The next attempt to set state aside reuses it.
 """
 
 import itertools
@@ -43,13 +44,13 @@ from meteora.storage.layout_migration import nest_store
 from meteora.storage.modes import close_to_others
 
 _CATCHING_UP: Final = "catching-up"
-"""A file of its own, because earlier releases reject an unknown field of the identity, and a full disk can delete."""
+"""A separate file, because earlier releases reject unknown identity fields, and deletion works on a full disk."""
 
 _FORMER_ROLES: Final = {None: b"", False: b"voter\n", True: b"replica\n"}
-"""The contents of that file, by `DataDirectory.replaces_replica`."""
+"""Content of `catching-up` for each value of `DataDirectory.replaces_replica`."""
 
 _IN_STATE: Final = "identity-in-state"
-"""Earlier releases tolerate a name that begins with "identity". The file is not fsynced: a start makes a lost one."""
+"""Earlier releases tolerate names that start with "identity". Not fsynced: the next start recreates a lost file."""
 
 _REMOVED: Final = "removed-"
 _DAMAGED: Final = "damaged-"
@@ -58,7 +59,7 @@ _log = get_logger("storage")
 
 
 class DataDirectory:
-    """A directory that this process holds the lock of."""
+    """A data directory locked by this process."""
 
     def __init__(self, lock: DirectoryLock, identity: Identity | None) -> None:
         """Use `open`."""
@@ -69,11 +70,11 @@ class DataDirectory:
 
     @classmethod
     def open(cls, path: Path, node_id: int, *, is_etcds: bool = False) -> "DataDirectory":
-        """Lock the directory at `path`, made if it isn't there, for the node `node_id`; 0: for any node.
+        """Lock the directory `path` for node `node_id` (0 for any node), creating it if necessary.
 
-        It may be that of a node with another id if that one never became a member of a cluster. With `is_etcds` the
-        store is nested, and the directory may have etcd's data and the files of its installer.
-        Raises `DataDirectoryError` if it is in use, can't be written, or holds anything but this node's state.
+        The directory may belong to a different node id if that node never joined a cluster. With `is_etcds`, the store
+        is nested, and the directory may also contain etcd's data and installer files.
+        Raises `DataDirectoryError` if it is in use, is not writable, or holds foreign data.
         """
         if is_etcds:
             nest_store(path)
@@ -89,7 +90,7 @@ class DataDirectory:
 
     @classmethod
     def open_damaged(cls, path: Path) -> "DataDirectory":
-        """Lock a directory that was found damaged, to set its state aside. A lost identity has the ids 0."""
+        """Lock a corrupt directory to set its state aside. If the identity is lost, its ids are 0."""
         lock = DirectoryLock.for_writing(path)
         try:
             return cls(lock, identity_or_unknown(lock.path))
@@ -99,27 +100,27 @@ class DataDirectory:
 
     @property
     def identity(self) -> Identity | None:
-        """Whose state this is; None in a new directory."""
+        """The identity of the node that owns this state, or None in a new directory."""
         return self._identity
 
     @property
     def cluster_id(self) -> int:
-        """The node's cluster; 0 while it has none."""
+        """The node's cluster id, or 0 until it joins a cluster."""
         return self._identity.cluster_id if self._identity else 0
 
     @property
     def instance_id(self) -> int:
-        """The instance id of the identity; 0 without one."""
+        """The node's instance id, or 0 if it has no identity."""
         return self._identity.instance_id if self._identity else 0
 
     @property
     def path(self) -> Path:
-        """The path of the store, until `close`. It leads to this store, wherever `name` leads by now."""
+        """The store's path, valid until `close`. With /proc, it is unaffected by renames or mounts at `name`."""
         return self._path
 
     @property
     def root(self) -> Path:
-        """The same for the data directory, which has member/."""
+        """The data directory's path, with the same guarantees as `path`. It is the parent of member/."""
         return self.lock.root
 
     @property
@@ -129,9 +130,9 @@ class DataDirectory:
 
     @property
     def former(self) -> Identity | None:
-        """Whose state was set aside last; None if none was. Raises `DataDirectoryError` if that can't be told.
+        """The identity of the state most recently set aside, or None if there is no such state.
 
-        It is `removed` unless it was set aside as damaged.
+        It has `removed` set, unless the state was set aside as corrupt. Raises `DataDirectoryError` if unreadable.
         """
         asides = [*self._asides(_REMOVED), *self._asides(_DAMAGED)]
         last = max(asides, key=lambda path: (path.name.partition("-")[2], path.name), default=None)
@@ -141,7 +142,7 @@ class DataDirectory:
 
     @property
     def damaged_states(self) -> list[Path]:
-        """The directories of the states that were set aside as damaged."""
+        """The directories holding states that were set aside as corrupt."""
         return self._asides(_DAMAGED)
 
     def _asides(self, prefix: str, *, are_finished: bool = True) -> list[Path]:
@@ -150,34 +151,34 @@ class DataDirectory:
 
     @property
     def raft_path(self) -> Path:
-        """Where the raft log is."""
+        """The directory of the Raft log."""
         return self._path / "raft"
 
     def create_identity(self, node_id: int, instance_id: int) -> Identity:
-        """Make a directory this node's, durably, whose node, if it has one, is in no cluster.
+        """Persist a new identity. Any existing identity must not belong to a cluster.
 
-        `instance_id` is random and not 0.
+        `instance_id` must be random and nonzero.
         """
         ensure(self._identity is None or not self._identity.cluster_id, f"{self._path} has an identity already")
         ensure(instance_id != 0, "instance id 0")
         return self._store(Identity(node_id=node_id, instance_id=instance_id))
 
     def discard_state(self) -> None:
-        """Delete log and state of a node that is in no cluster, durably. Raises `OSError`."""
+        """Durably delete the log and state of a node that belongs to no cluster. Raises `OSError`."""
         ensure(self._identity is None or not self._identity.cluster_id, f"{self._path} belongs to a cluster member")
         for path in (*databases(self._path), *self._path.glob(UNFINISHED_RESTORE)):
             shutil.rmtree(path)
         self.end_catch_up()
 
     def discard_identity(self) -> None:
-        """Delete the identity, too, durably. Raises `OSError`."""
+        """Durably delete the log, the state and the identity. Raises `OSError`."""
         self.discard_state()
         (self._path / "identity").unlink(missing_ok=True)
         sync_directory(self._path)
         self._identity = None
 
     def set_cluster(self, cluster_id: int, *, founder: bool = False, node_id: int = 0) -> Identity:
-        """Note, durably, which cluster the node belongs to, now that it does, and the id that it got there, if any."""
+        """Persist the node's cluster id, and the node id that the cluster assigned, if any."""
         identity = self._known_identity()
         ensure(cluster_id != 0 and identity.cluster_id in (0, cluster_id), f"{self._path} has a cluster already")
         return self._store(
@@ -186,26 +187,26 @@ class DataDirectory:
 
     @property
     def is_catching_up(self) -> bool:
-        """Whether the node has a place in a cluster, and has never caught up with it."""
+        """Whether the node is a new member that has never caught up with its cluster."""
         return is_catching_up(self._path)
 
     @property
     def replaces_replica(self) -> bool | None:
-        """Whether the member that the node is about to replace is a read replica; None if that was not noted."""
+        """Whether the member that the node is about to replace is a read replica, or None if not recorded."""
         content = self._read_catching_up()
         return next((is_replica for is_replica, role in _FORMER_ROLES.items() if role == content), None)
 
     @property
     def unconfirmed_members(self) -> set[int]:
-        """The instance ids of the members in a state that the peers have yet to confirm."""
+        """The instance ids of the unconfirmed members: the members of a state that awaits peer confirmation."""
         return {int(each, 16) for each in re.findall(rb"witness ([0-9a-f]{16})", self._read_catching_up())}
 
     def begin_catch_up(self, *, replaces_replica: bool | None = None) -> None:
-        """Note, durably, that the node is a new member. Call this before `set_cluster`."""
+        """Durably mark the node as a new member. Call this before `set_cluster`."""
         self._write_catching_up(_FORMER_ROLES[replaces_replica])
 
     def note_unconfirmed_members(self, instance_ids: Iterable[int]) -> None:
-        """Note, durably, that the node is a new member, whose state the peers have yet to confirm."""
+        """Durably mark the node as a new member, and record the unconfirmed members of its state."""
         self._write_catching_up(b"".join(b"witness %016x\n" % each for each in sorted(instance_ids)))
 
     def _read_catching_up(self) -> bytes:
@@ -221,7 +222,7 @@ class DataDirectory:
             raise unusable(self._path, error) from error
 
     def end_catch_up(self) -> None:
-        """Note, durably, that the new member has caught up."""
+        """Durably record that the new member has caught up."""
         try:
             (self._path / _CATCHING_UP).unlink(missing_ok=True)
             sync_directory(self._path)
@@ -229,7 +230,7 @@ class DataDirectory:
             raise unusable(self._path, error) from error
 
     def note_identity_in_state(self) -> None:
-        """Note that the state on disk names this instance. After a failed write, the next start tries again."""
+        """Record that the state on disk names this instance. If the write fails, the next start retries."""
         identity = self._known_identity()
         if was_identity_in_state(self._path, identity) or self.lock.is_lost():
             return
@@ -241,38 +242,38 @@ class DataDirectory:
             _log.warning("can't write identity-in-state: the next start retries", path=self.name, cause=error.strerror)
 
     def mark_removed(self, peers: Iterable[str]) -> Identity:
-        """Note, durably, that the node was removed from its cluster, and the Raft addresses of those who stay."""
+        """Durably mark the node as removed, and record the Raft addresses of the remaining members."""
         return self._update(removed=True, peers=tuple(peers))
 
     def mark_diverged(self, how: str) -> Identity:
-        """Note, durably, that the state here is not what the log led to elsewhere."""
+        """Durably record that this node's state has diverged from the other replicas."""
         return self._update(diverged=how)
 
     def mark_claimed(self, error: str) -> Identity:
-        """Note, durably, that a peer knows another directory as this member."""
+        """Durably record that a peer associates this member with a different data directory."""
         return self._update(claimed=error)
 
     def note_other_cluster(self, addresses: Iterable[str]) -> Identity:
-        """Note, durably, the Raft addresses at which this lone member has found another cluster."""
+        """Persist the Raft addresses at which this single-member cluster has discovered another cluster."""
         return self._update(peers=tuple(addresses))
 
     def note_level(self, level: int) -> Identity:
-        """Note, durably, the feature level of the cluster."""
+        """Persist the cluster's feature level."""
         return self._update(level=level)
 
     def note_format(self) -> Identity:
-        """Note, durably, that the directory has the format of this release: older ones refuse it from now on."""
+        """Persist the current format version. Releases that predate it then reject the directory."""
         return self._update()
 
     def note_earlier_format(self) -> Identity:
-        """Note, durably, that the directory has the format of earlier releases."""
+        """Persist the format version used by releases up to 0.2.0."""
         identity = self._known_identity()
         return self._store(identity, FORMAT_WITH_LEVELS if identity.level else FIRST_FORMAT)
 
     def begin_recovery(self, cluster_id: int, instance_id: int, committed_revision: int = 0) -> Identity:
-        """Note, durably, that this becomes another node, in a new cluster of its own, and that this is not done yet.
+        """Durably record that the node has started recovering as a new instance in a new single-member cluster.
 
-        Both ids are random and not 0.
+        Both ids must be random and nonzero.
         """
         ensure(cluster_id != 0 and instance_id != 0, "id 0")
         return self._update(
@@ -280,28 +281,28 @@ class DataDirectory:
         )
 
     def end_recovery(self) -> Identity:
-        """Note, durably, that the node is in its new cluster."""
-        # In a cluster of one there is nobody to differ from. Until then, whoever goes on with it is told.
+        """Durably record that recovery is complete."""
+        # A single member can't diverge. `diverged` is cleared only now, so that a resumed recovery still reports it.
         self.end_catch_up()
         return self._update(recovering=False, diverged="", founder=False, claimed="", peers=(), committed_revision=0)
 
     def set_aside(self, now: datetime) -> Path:
-        """Move the state of a removed node to a directory named for `now`, and return that; nothing is deleted.
+        """Move a removed node's state to a directory named after `now`, and return its path. Nothing is deleted.
 
-        The databases must be closed. Afterwards the directory is as new. Raises `DataDirectoryError`.
+        The databases must be closed. The data directory then counts as new. Raises `DataDirectoryError`.
         """
         ensure(self._known_identity().removed, f"{self._path} does not belong to a removed node")
         return self._set_aside(_REMOVED, now)
 
     def set_damaged_aside(self, now: datetime) -> Path:
-        """Move a damaged state as `set_aside` does."""
+        """Move a corrupt state aside, like `set_aside`."""
         return self._set_aside(_DAMAGED, now)
 
     def _set_aside(self, prefix: str, now: datetime) -> Path:
         self.lock.ensure_held()
         try:
             if not (self._path / "identity").exists():
-                replace_file(self._path / "identity", b"")  # Its move marks the end.
+                replace_file(self._path / "identity", b"")  # Moving this file marks completion.
             aside = next(iter(self._asides(prefix, are_finished=False)), None) or _new_aside(self._path, prefix, now)
             for source in (*databases(self._path), self._path / "identity"):
                 move(source, aside / source.name)
@@ -311,7 +312,7 @@ class DataDirectory:
         return self.name / self.lock.layout / aside.name
 
     def close(self) -> None:
-        """Let another process use the directory. A directory that is still etcd's keeps no file of this node."""
+        """Release the lock. If the directory still belongs to etcd, first remove this node's files."""
         with suppress(OSError):
             if self._identity is None and not self.lock.is_lost() and etcd_files.has_etcd_data(self.root):
                 shutil.rmtree(self._path / AUTO_TLS, ignore_errors=True)
@@ -347,19 +348,19 @@ def _new_aside(root: Path, prefix: str, now: datetime) -> Path:
 
 
 def _release(lock: DirectoryLock) -> None:
-    """Leave a directory that this process may have written."""
+    """Hand any files created as root to the directory's owner, and release the lock."""
     if not lock.is_lost():
         give_to_owner(lock.root, lock.layout)
     lock.close()
 
 
 def is_catching_up(path: Path) -> bool:
-    """Return whether the directory's node has a place in a cluster, and has never caught up with it."""
+    """Return whether the directory belongs to a new member that has never caught up with its cluster."""
     return (path / _CATCHING_UP).exists()
 
 
 def was_identity_in_state(path: Path, identity: Identity) -> bool:
-    """Return whether the directory's state is known to have named this instance, durably."""
+    """Return whether the marker file shows that the state on disk once named this instance."""
     with suppress(OSError):
         return (path / _IN_STATE).read_bytes() == b"%d\n" % identity.instance_id
     return False

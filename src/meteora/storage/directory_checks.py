@@ -1,6 +1,7 @@
-"""The refusals of a data directory that is another member's, another program's, or ambiguous.
+"""Checks that reject a data directory that is ambiguous or belongs to another member or program.
 
-Rule: only a store that is known to be incomplete raises `DirectoryDamaged`. Auto-replace and installers discard those.
+Rule: raise `DirectoryDamaged` only for a store known to be incomplete, because auto-replace and installers discard such
+stores.
 """
 
 import errno
@@ -31,14 +32,14 @@ def checked_identity(lock: DirectoryLock, node_id: int, *, is_etcds: bool) -> Id
 
 
 def _refuse_closed_parts(lock: DirectoryLock) -> None:
-    """Raise `DataDirectoryError` if log or state are another user's: they must not count as lost."""
+    """Raise `DataDirectoryError` if the log or state is not writable, so that it isn't mistaken for lost data."""
     for part in databases(lock.path):
         if part.is_dir() and not may_write(part):
             raise unusable(lock.root, PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(part)))
 
 
 def refuse_strangers(path: Path) -> None:
-    """Raise `DataDirectoryError` if the directory is somebody else's; before anything is written there."""
+    """Raise `DataDirectoryError` if the directory belongs to another program. Call this before writing to it."""
     try:
         names = sorted(each.name for each in path.iterdir()) if path.is_dir() else []
         if "identity" in names or etcd_files.is_taken_over(path) or (path / NESTED).is_dir():
@@ -56,7 +57,7 @@ def refuse_strangers(path: Path) -> None:
 
 
 def refuse_etcd(path: Path) -> None:
-    """Raise `DataDirectoryError`, with the commands that move the data, if etcd has its data here. Raise `OSError`."""
+    """Raise `DataDirectoryError` with migration instructions if `path` holds etcd data. May raise `OSError`."""
     if etcd_files.has_etcd_data(path):
         raise DataDirectoryError(
             f"data directory {path} contains etcd data; nothing was changed. To use that data, run meteora etcd with "
@@ -67,7 +68,7 @@ def refuse_etcd(path: Path) -> None:
 
 
 def _hiding(path: Path) -> str:
-    """Return the command that hides etcd's data. It then counts as nothing here, and stays on its volume."""
+    """Return the command that moves etcd's data to a hidden name on the same volume, which these checks ignore."""
     return f"mv {_quoted(path / etcd_files.MEMBER)} {_quoted(path / etcd_files.HIDDEN)}"
 
 
@@ -76,17 +77,17 @@ def _quoted(path: Path) -> str:
 
 
 def _refuse_two_stores(lock: DirectoryLock, identity: Identity | None) -> None:
-    """Raise `DataDirectoryError` if etcd's data is beside a member's state, unless a swap has yet to set it aside."""
+    """Raise `DataDirectoryError` if etcd data and a member's state coexist, except during an in-place migration."""
     root, is_member = lock.root, identity is not None and identity.cluster_id != 0
     is_swapping = (lock.path / SWAP).exists() and etcd_files.is_barred(root) and not etcd_files.is_taken_over(root)
     if is_member and not is_swapping and etcd_files.has_etcd_data(root):
-        # The operator who now removes etcd's files wants to keep this node's state.
+        # If the operator now removes etcd's files to keep this node's state, that must not look like a reset.
         etcd_files.forget_member(root)
         raise two_stores_error(root)
 
 
 def two_stores_error(root: Path) -> DataDirectoryError:
-    """Return the error of a directory that has etcd's data beside a member's state. Raises `OSError`."""
+    """Return the error for a directory that holds both etcd data and a member's state. Raises `OSError`."""
     own = [each.name for each in member_files(root)] + [NESTED] * (root / NESTED).exists()
     of_etcd = [each for each in (etcd_files.SNAPSHOTS, etcd_files.LOG, etcd_files.MARK) if (root / each).exists()]
     return DataDirectoryError(
@@ -97,7 +98,7 @@ def two_stores_error(root: Path) -> DataDirectoryError:
 
 
 def refuse_unfinished_reset(lock: DirectoryLock) -> None:
-    """Raise `DataDirectoryError` if a deletion would have reset etcd, but has left the store. Raise `OSError`."""
+    """Raise `DataDirectoryError` if an etcd-style reset has left the store behind. May raise `OSError`."""
     root, own = lock.root, [each.name for each in member_files(lock.path)]
     if not own or etcd_files.is_barred(root) or etcd_files.has_etcd_data(root):
         return
@@ -116,7 +117,7 @@ def refuse_unfinished_reset(lock: DirectoryLock) -> None:
 
 
 def refuse_unfinished_restore(path: Path) -> None:
-    """Raise `DataDirectoryError` if a restore into the directory has not come to its end; to be asked with its lock."""
+    """Raise `DataDirectoryError` if a restore into the directory is incomplete. The caller must hold the lock."""
     if (path / UNFINISHED_RESTORE).exists() and not (path / "identity").exists():
         raise DataDirectoryError(
             f"data directory {path}: a restore into it was not finished: empty the directory, and restore again"

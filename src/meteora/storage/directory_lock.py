@@ -1,7 +1,7 @@
-"""The lock of a data directory: one process uses the directory, and writes into no other one.
+"""The data directory lock: only one process uses a directory, and it writes only to the directory it locked.
 
-The process opens the directory and its store first, and locks the file `LOCK` in the store. It then reaches all files
-through the open directories (`meteora.storage.open_directory`).
+The process first opens the directory and its store, and locks the file `LOCK` in the store. It then accesses all files
+through those open directories (`meteora.storage.open_directory`).
 """
 
 import errno
@@ -29,9 +29,9 @@ class DirectoryLock:
     def __init__(
         self, name: Path, flags: int, check: Callable[[Path], None] = lambda _: None, *, layout: str | None = None
     ) -> None:
-        """Lock the store of the directory `name`, unless `check` refuses that. `flags` are those for the file `LOCK`.
+        """Lock the store in the directory `name`, unless `check` raises. `flags` are the open flags for `LOCK`.
 
-        With `layout`, lock that place, wherever the data is.
+        If `layout` is given, lock that layout's location regardless of where the data is.
         Raises `DataDirectoryError` if the directory is in use, or `OSError`.
         """
         with ExitStack() as parts:
@@ -44,7 +44,7 @@ class DirectoryLock:
                 if self.layout != FLAT:
                     directory = parts.enter_context(closing(OpenDirectory(self.root / self.layout)))
                 self.path = directory.path
-                """The store. `root` is the data directory, and `name` the user's path of that."""
+                """The store's path. `root` is the data directory, and `name` is its path as the user gave it."""
                 if flags & os.O_CREAT and not may_write(self.path):
                     raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(self.path))
                 self._file = os.open(self.path / LOCK, flags | os.O_CLOEXEC, 0o644)
@@ -61,7 +61,7 @@ class DirectoryLock:
     def for_writing(
         cls, name: Path, check: Callable[[Path], None] = lambda _: None, *, layout: str | None = None
     ) -> Self:
-        """Lock a directory, made if it is missing, unless `check` refuses it. Raises `DataDirectoryError`."""
+        """Create the directory if necessary and lock it, unless `check` raises. Raises `DataDirectoryError`."""
         try:
             make_directory(name, OWNER_ONLY)
             lock = cls(name, os.O_RDWR | os.O_CREAT, check, layout=layout)
@@ -79,11 +79,11 @@ class DirectoryLock:
         return lock
 
     def close(self) -> None:
-        """Let another process use the directory. Nothing may use `path` afterwards."""
+        """Release the lock. `path` must not be used afterwards."""
         self._parts.close()
 
     def sign(self) -> None:
-        """Write into the file which process has locked it. Raises `DataDirectoryError`."""
+        """Write this process's pid to the lock file. Raises `DataDirectoryError`."""
         try:
             os.ftruncate(self._file, 0)
             os.pwrite(self._file, f"{os.getpid()}\n".encode(), 0)
@@ -91,7 +91,7 @@ class DirectoryLock:
             raise unusable(self.name, error) from error
 
     def is_lost(self) -> bool:
-        """Return whether the locked file is no longer below `root`: the directory may then be another process's."""
+        """Return whether the lock file is no longer under `root`, so another process may own the directory."""
         return not self._is_in(self.root)
 
     def ensure_held(self) -> None:
@@ -99,7 +99,7 @@ class DirectoryLock:
         self._ensure_in(self.root)
 
     def ensure_in_place(self) -> None:
-        """Raise `DirectoryMoved` unless the directory's name still leads to the lock. Blocks."""
+        """Raise `DirectoryMoved` unless the user's path still resolves to the locked directory. Blocks."""
         self._ensure_in(self._absolute_name)
 
     def _ensure_in(self, directory: Path) -> None:
@@ -114,7 +114,7 @@ class DirectoryLock:
         try:
             return os.path.samestat(os.fstat(self._file), (directory / self.layout / LOCK).stat())
         except OSError as error:
-            # Other errors, such as a lost right to search a directory above, don't say where the name leads.
+            # Other errors, such as a lost search permission on a parent directory, don't prove a move.
             return error.errno not in (errno.ENOENT, errno.ENOTDIR)
 
     def _take(self) -> None:
@@ -134,9 +134,9 @@ class DirectoryLock:
 
 @contextmanager
 def held_anew(name: Path, check: Callable[[Path], None] = lambda _: None) -> Iterator[DirectoryLock]:
-    """Be the first to have a directory that exists, unless `check` refuses it, and keep all others out of it.
+    """Lock an existing directory that has no lock file, unless `check` raises.
 
-    Raises `DataDirectoryError` if another process was first.
+    Raises `DataDirectoryError` if another process created the lock file first.
     """
     try:
         lock = DirectoryLock(name, os.O_RDWR | os.O_CREAT | os.O_EXCL, check)
@@ -157,9 +157,9 @@ def held_anew(name: Path, check: Callable[[Path], None] = lambda _: None) -> Ite
 
 @contextmanager
 def held_still(name: Path) -> Iterator[DirectoryLock]:
-    """Keep every node out of a directory without writing anything there.
+    """Lock a directory without writing to it.
 
-    Raises `DataDirectoryError` if one is using it, or none ever has.
+    Raises `DataDirectoryError` if it is in use or has no lock file.
     """
     try:
         lock = DirectoryLock(name, os.O_RDONLY)
@@ -172,13 +172,13 @@ def held_still(name: Path) -> Iterator[DirectoryLock]:
 
 
 def may_write(directory: Path) -> bool:
-    """Return whether this user may make files in a directory."""
+    """Return whether the current user can create files in `directory`."""
     return os.access(directory, os.W_OK | os.X_OK, effective_ids=os.access in os.supports_effective_ids)
 
 
 @contextmanager
 def directory_errors(path: Path) -> Iterator[None]:
-    """Turn an `OSError` into the `DataDirectoryError` of `unusable`."""
+    """Convert an `OSError` to a `DataDirectoryError` with `unusable`."""
     try:
         yield
     except OSError as error:
@@ -186,13 +186,13 @@ def directory_errors(path: Path) -> Iterator[None]:
 
 
 def store_of(name: Path) -> Path:
-    """Return the store of a data directory, for a look without its lock. Raises `DataDirectoryError`."""
+    """Return the path of a data directory's store without locking it. Raises `DataDirectoryError`."""
     with directory_errors(name):
         return name / layout_of(name)
 
 
 def unusable(path: Path, error: OSError) -> DataDirectoryError:
-    """Return the error for a directory that the system refuses to open or to make, with a remedy."""
+    """Convert an `OSError` on the data directory to a `DataDirectoryError` that suggests a fix."""
     remedy = "free up disk space" if is_full(error) else "make it a directory writable by this user"
     remedy = remedy_for_denial(error, path) or remedy
     return DataDirectoryError(

@@ -1,6 +1,6 @@
-"""Errors of the system about a disk, turned into those of Meteora.
+"""Conversion of OS disk errors to Meteora's errors.
 
-Rule: a used-up quota is a full disk. Nothing else compares error numbers, or their texts, to find out.
+Rule: an exceeded quota counts as a full disk. Use `is_full` instead of comparing error numbers or messages.
 """
 
 import errno
@@ -20,7 +20,7 @@ _FULL_TEXTS: Final = tuple(map(os.strerror, _FULL))
 
 @contextmanager
 def disk_errors(path: Path) -> Iterator[None]:
-    """Raise `DiskFull` or `DiskFailure` for what the system says about `path`."""
+    """Convert an `OSError` on `path` to `DiskFull` or `DiskFailure`."""
     try:
         yield
     except OSError as error:
@@ -28,7 +28,7 @@ def disk_errors(path: Path) -> Iterator[None]:
 
 
 def classified(error: Exception, path: Path) -> StorageError:
-    """Return Meteora's error for one of the system, or for one whose text ends as the system's do."""
+    """Return the `StorageError` for an `OSError`, or for a library error that contains an OS error message."""
     if is_full(error):
         return DiskFull(
             f"{path}: {error}. No acknowledged write is lost: free up disk space, then start the node again."
@@ -39,12 +39,12 @@ def classified(error: Exception, path: Path) -> StorageError:
 
 
 def failure(error: Exception, path: Path) -> DiskFailure:
-    """Return Meteora's error for one after which it is not known what the disk has."""
+    """Return the `DiskFailure` for an error that leaves the on-disk state unknown."""
     return DiskFailure(f"{path}: {error}. Check the disk, then start the node again.")
 
 
 def is_full(error: Exception) -> bool:
-    """Return whether an error says that nothing more can be stored; libraries put the system's words into theirs."""
+    """Return whether an error means a full disk or quota. Errors without an errno are matched by message."""
     if isinstance(error, OSError) and error.errno is not None:
         return error.errno in _FULL
     return any(text in str(error) for text in _FULL_TEXTS)

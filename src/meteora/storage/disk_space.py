@@ -1,4 +1,4 @@
-"""How much room there is on a disk."""
+"""Free and total disk space."""
 
 import os
 from pathlib import Path
@@ -8,21 +8,21 @@ from meteora.errors import DiskFailure
 
 
 class DiskSpace(NamedTuple):
-    """Of the file system that a folder is on."""
+    """The free and total space of a file system."""
 
     free_bytes: int
-    """For who is not root."""
+    """Bytes available to non-root users."""
     size_bytes: int
 
 
 def disk_space(folder: Path) -> DiskSpace:
-    """Return the current disk space. This can take long on a slow disk.
+    """Return the current disk space. May block for a long time on a slow disk.
 
-    Raises `DiskFailure` if the folder is not there any more, and `OSError` if the disk does not say.
+    Raises `DiskFailure` if the directory no longer exists, and `OSError` if `statvfs` fails for another reason.
     """
     try:
         status = os.statvfs(folder)
     except (FileNotFoundError, NotADirectoryError) as error:
-        # Files that are open could still be written to, and be gone with the process.
+        # Writes to open files would still succeed, but would be lost when the process exits.
         raise DiskFailure(f"{folder}: {error.strerror}. Check the disk, then start the node again.") from error
     return DiskSpace(status.f_bavail * status.f_frsize, status.f_blocks * status.f_frsize)

@@ -1,6 +1,6 @@
-"""One thread that waits for a disk, so that the event loop never does.
+"""A thread that runs blocking disk I/O off the event loop.
 
-Rule: what is handed to one `DiskThread` runs there one at a time, in the order in which it was handed over.
+Rule: each `DiskThread` runs its jobs one at a time, in submission order.
 """
 
 import asyncio
@@ -18,21 +18,21 @@ _Job = Callable[[], None]
 
 
 class DiskThread:
-    """A worker thread of its own. There are a few per node, each for work that must not wait behind another's.
+    """A dedicated worker thread. A node has several, so that one kind of work doesn't queue behind another.
 
-    (`concurrent.futures` would do, at twice the cost of a hop: 57 against 32 microseconds on uvloop.)
+    `concurrent.futures` costs nearly twice as much per call: 57 versus 32 microseconds on uvloop.
     """
 
     def __init__(self, name: str) -> None:
-        """Start the thread. Its name is for people who look at a stack dump."""
+        """Start the thread. `name` identifies it in stack dumps."""
         self._jobs: SimpleQueue[_Job | None] = SimpleQueue()
         self._closed = False
-        # A daemon: an exit that never came to `close` must not hang. To the disk it is the same as a kill.
+        # A daemon thread, so that exiting without `close` doesn't hang. On disk, that is equivalent to a kill.
         self._thread = threading.Thread(target=self._work, name=name, daemon=True)
         self._thread.start()
 
     async def run(self, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
-        """Run `function(*arguments)` on the thread and return, or raise, what it does.
+        """Run `function(*arguments)` on the thread, and return its result or raise its exception.
 
         If the caller is cancelled, the function still runs. Raises `RuntimeError` after `close`.
         """
@@ -43,7 +43,7 @@ class DiskThread:
         def job() -> None:
             try:
                 result = function(*arguments)
-            except BaseException as error:  # noqa: BLE001 - the caller gets it, whatever it is
+            except BaseException as error:  # noqa: BLE001 - passed to the caller
                 _tell(loop, _set_exception, answer, error)
             else:
                 _tell(loop, _set_result, answer, result)
@@ -52,9 +52,9 @@ class DiskThread:
         return await answer
 
     def begin(self, function: Callable[[], object], done: Callable[[BaseException | None], object]) -> None:
-        """Run `function` on the thread; then `done` is called on this loop, with what it raised, or None.
+        """Run `function` on the thread, then call `done` on the current loop with its exception or None.
 
-        As `run`, for who has no task to wait in. Raises `RuntimeError` after `close`.
+        This is the callback form of `run`, for callers without a task. Raises `RuntimeError` after `close`.
         """
         self._refuse_if_closed()
         loop = asyncio.get_running_loop()
@@ -62,7 +62,7 @@ class DiskThread:
         def job() -> None:
             try:
                 function()
-            except BaseException as error:  # noqa: BLE001 - the caller gets it, whatever it is
+            except BaseException as error:  # noqa: BLE001 - passed to the caller
                 _tell(loop, done, error)
             else:
                 _tell(loop, done, None)
@@ -70,7 +70,7 @@ class DiskThread:
         self._jobs.put(job)
 
     def call(self, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
-        """As `run`, but the calling thread waits: for start and stop, when no loop must be kept going.
+        """Run `function` like `run`, but block the calling thread. Intended for startup and shutdown.
 
         Raises `RuntimeError` after `close`.
         """
@@ -80,14 +80,14 @@ class DiskThread:
         def job() -> None:
             try:
                 answer.set_result(function(*arguments))
-            except BaseException as error:  # noqa: BLE001 - the caller gets it, whatever it is
+            except BaseException as error:  # noqa: BLE001 - passed to the caller
                 answer.set_exception(error)
 
         self._jobs.put(job)
         return answer.result()
 
     def close(self) -> None:
-        """Finish what was handed over, then end the thread. Later calls do nothing."""
+        """Finish the queued jobs, then stop the thread. Idempotent."""
         self._closed = True
         self._jobs.put(None)
         self._thread.join()
@@ -99,12 +99,12 @@ class DiskThread:
     def _work(self) -> None:
         while (job := self._jobs.get()) is not None:
             job()
-            # The next job may be long in coming; don't keep this one's arguments and result alive until then.
+            # Don't keep this job's arguments and result alive while waiting for the next job.
             del job
 
 
 def _tell(loop: asyncio.AbstractEventLoop, *callback_and_arguments: Any) -> None:
-    # A loop that is closed refuses: nobody is left to hear of it.
+    # A closed loop raises `RuntimeError`, and has no waiter left to notify.
     with contextlib.suppress(RuntimeError):
         loop.call_soon_threadsafe(*callback_and_arguments)
 
@@ -116,5 +116,5 @@ def _set_result(answer: "asyncio.Future[T]", result: T) -> None:
 
 def _set_exception(answer: "asyncio.Future[T]", error: BaseException) -> None:
     if not answer.done():
-        # A future refuses a `StopIteration`, and its caller would wait for ever.
+        # A future rejects `StopIteration`, which would leave the caller waiting forever.
         answer.set_exception(RuntimeError(repr(error)) if isinstance(error, StopIteration) else error)

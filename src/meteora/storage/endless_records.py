@@ -1,12 +1,11 @@
-"""Finds the one damage that RocksDB 9.8 never comes back from, before it is opened.
+"""Detection of the corruption that makes RocksDB 9.8 hang while opening a database.
 
-RocksDB's logs (write-ahead and MANIFEST) are blocks of records, each with a type. Meteora's have the types 1 to 4 only.
-Types 5 to 8 and 11 are for log files that are used again, which Meteora never asks for; their header is longer. Where
-one stands in any other file, for instance by one flipped bit in a type 1 or 3, opening the database reads that record
-again and again without end, holding the GIL.
+RocksDB's logs (write-ahead and MANIFEST) consist of blocks of typed records. Meteora's use only types 1 to 4. Types 5
+to 8 and 11 have a longer header and are for recycled log files, which Meteora never enables. If such a record appears
+in a regular log, for example after a bit flip in type 1 or 3, RocksDB rereads it forever while holding the GIL.
 
-No other type does that: its record fails its checksum, and what follows it in its block is skipped. So a torn end of
-the write-ahead log, where anything may stand, is left to RocksDB.
+With any other wrong type, the record fails its checksum and RocksDB skips the rest of the block. A torn tail of the
+write-ahead log, which may contain arbitrary bytes, is therefore left to RocksDB.
 """
 
 from pathlib import Path
@@ -17,7 +16,7 @@ from meteora.errors import Corruption
 BLOCK_BYTES: Final = 32 * 1024
 
 WRITTEN_TYPES: Final = range(1, 5)
-"""A whole record; the first, a middle and the last part of one."""
+"""The types of a full record, and of a first, middle and last fragment."""
 
 ENDLESS_TYPES: Final = frozenset({5, 6, 7, 8, 11})
 
@@ -25,7 +24,7 @@ _HEADER_BYTES: Final = 7
 
 
 def refuse_endless_records(database: Path) -> None:
-    """Raise `Corruption` if opening the database in the directory `database` would not end; `OSError`."""
+    """Raise `Corruption` if opening the database in the directory `database` would hang. May raise `OSError`."""
     for path in (*database.glob("*.log"), *database.glob("MANIFEST-*")):
         with path.open("rb") as file:
             position = 0
@@ -37,7 +36,7 @@ def refuse_endless_records(database: Path) -> None:
 
 
 def _endless_record(block: bytes) -> int | None:
-    """Where in the block the first such record begins, as far as RocksDB reads the block."""
+    """Return the offset of the first record in `block` that RocksDB would reach and hang on, or None."""
     offset = 0
     while offset + _HEADER_BYTES <= len(block):
         record_type = block[offset + 6]

@@ -1,6 +1,6 @@
-"""The newest entries of a log, in memory.
+"""An in-memory cache of the newest log entries.
 
-Rule: what is not yet applied is always here; of what is, as much as the limit allows.
+Rule: unapplied entries are always cached. Applied entries are cached up to the size limit.
 """
 
 from collections.abc import Sequence
@@ -18,7 +18,7 @@ class EntryCache:
     __slots__ = ("_entries", "first_index", "limit_bytes", "released_index", "size_bytes")
 
     def __init__(self, limit_bytes: int, last_index: int, released_index: int) -> None:
-        """Empty, for a log that ends at `last_index` and is applied up to `released_index`."""
+        """Create an empty cache for a log that ends at `last_index` and is applied up to `released_index`."""
         self._entries: dict[int, Entry] = {}
         self.released_index = released_index
         self.first_index = last_index + 1
@@ -26,7 +26,7 @@ class EntryCache:
         self.size_bytes = 0
 
     def append(self, entry: Entry) -> None:
-        """Add the entry after the last."""
+        """Append an entry, which must have the next index."""
         is_next = entry.index == self.first_index + len(self._entries)
         ensure(is_next, "{} is not next in the entry cache", entry.index)
         self._entries[entry.index] = entry
@@ -34,7 +34,7 @@ class EntryCache:
         self._evict()
 
     def truncate(self, index: int) -> None:
-        """Drop the entries from `index` on, none of which is applied."""
+        """Drop the entries from `index` onward. They must not have been applied."""
         ensure(
             index > self.released_index,
             "can't truncate at entry {}: the applied index is {}",
@@ -59,7 +59,7 @@ class EntryCache:
             self._drop_oldest()
 
     def entries(self, low: int, high: int, max_bytes: int) -> Sequence[Entry]:
-        """The entries low <= index < high, all of which must be here; at most `max_bytes`, but at least one."""
+        """Return the entries in [low, high), up to `max_bytes` but at least one. The range must be cached."""
         taken: list[Entry] = []
         size_bytes = 0
         for index in range(low, high):

@@ -1,4 +1,4 @@
-"""Where the entries of a log are on disk, in 16 bytes of memory for each frame that has any."""
+"""An index of the on-disk locations of log entries. It uses 16 bytes of memory per frame that holds entries."""
 
 from array import array
 from bisect import bisect_right
@@ -11,16 +11,16 @@ _OFFSET_BITS: Final = 32
 
 
 class Place(NamedTuple):
-    """The beginning of a frame."""
+    """The location of a frame."""
 
     segment: int
     offset: int
 
 
 class EntryPlaces:
-    """The frames from which the entries of a log can be read, by the index of the first entry of each.
+    """The locations of the frames that hold a log's entries, keyed by each frame's first entry index.
 
-    Invariant: these indexes rise strictly. A frame has the entries up to the next one.
+    Invariant: these indexes strictly increase. A frame's live entries end where the next frame's start.
     """
 
     __slots__ = ("_first_indexes", "_places", "last_index")
@@ -32,9 +32,9 @@ class EntryPlaces:
         """Index of the last entry of the log."""
 
     def put(self, first_index: int, last_index: int, place: Place) -> None:
-        """Note a frame with the entries from `first_index` to `last_index`, which replace all from there on.
+        """Record a frame holding `first_index` to `last_index`, replacing all entries from `first_index` onward.
 
-        Raises `InvariantViolation` if there would be a gap.
+        Raises `InvariantViolation` if this would leave a gap.
         """
         self.truncate(first_index - 1)
         is_next = not self._places or first_index == self.last_index + 1
@@ -51,14 +51,14 @@ class EntryPlaces:
         self.last_index = min(self.last_index, last_index)
 
     def compact(self, base_index: int) -> None:
-        """Forget the entries up to `base_index`, as far as no frame has later ones, too."""
+        """Forget the frames that hold no entry after `base_index`."""
         position = len(self._places) if self.last_index <= base_index else self._position(base_index + 1)
         del self._first_indexes[:position], self._places[:position]
         self.last_index = max(self.last_index, base_index)
 
     @property
     def first(self) -> Place | None:
-        """The oldest frame that is needed; None if there is none."""
+        """The location of the oldest frame still needed, or None."""
         return _decoded(self._places[0]) if self._places else None
 
     @property
@@ -67,7 +67,7 @@ class EntryPlaces:
         return self._first_indexes[0] if self._places else self.last_index + 1
 
     def between(self, low: int, high: int) -> Iterator[tuple[range, Place]]:
-        """Return the frames with the entries low <= index < high, each with the indexes of the entries that count."""
+        """Yield the range of live indexes and the location of each frame that holds entries in [low, high)."""
         firsts = self._first_indexes
         for position in range(self._position(low), len(firsts)):
             if firsts[position] >= high:

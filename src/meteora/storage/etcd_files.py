@@ -1,17 +1,17 @@
-"""etcd's files in a data directory, and the files that keep etcd from starting there.
+"""etcd's files in a data directory, and the files that prevent etcd from starting there.
 
     member/snap/, member/wal/   etcd's database and log; with --wal-dir the log is elsewhere
-    member/wal/fff...fff.wal    the *bar*: it looks like the newest file of the log, and etcd exits at its content
-    member/METEORA              the *mark*: a member of Meteora has run here, and member/ has none of etcd's data
+    member/wal/fff...fff.wal    the *guard file*: etcd reads it as its newest log file, and exits with an error
+    member/METEORA              the *marker*: a Meteora member has run here, and member/ has no live etcd data
     member/flags.json           see `meteora.storage.etcd_flags`
     member/store/               see `meteora.storage.layout`
-    member/etcd-DATE-TIME/      has etcd's member/ after a swap. Nothing reads it again
-    etcd-DATE-TIME/             the same, beside a flat store
-    has-member                  only beside a flat store: member/ had a bar, so its absence means a reset
+    member/etcd-DATE-TIME/      etcd's member/ after an in-place migration. Meteora never reads it again
+    etcd-DATE-TIME/             the same, in the flat layout
+    has-member                  flat layout only: member/ had a guard file, so a missing member/ means a reset
 
-Rule: from `bar` to `lift_bar`, the bar is in place at every instant. etcd's files move away from around it.
+Rule: the guard file stays in place from `bar` until `lift_bar`, even while etcd's files are moved away.
 
-All functions block, and raise `OSError`.
+All functions block, and may raise `OSError`.
 """
 
 import errno
@@ -33,7 +33,7 @@ LOG: Final = "member/wal"
 HAS_MEMBER: Final = "has-member"
 
 BARS: Final = {FLAT: "ffffffffffffffff-ffffffffffffffff.wal", NESTED: "ffffffffffffffff-fffffffffffffffe.wal"}
-"""The name of the bar in each layout. Releases 0.5.0 and 0.6.0 know only the first, and refuse the second."""
+"""The guard file's name in each layout. Releases 0.5.0 and 0.6.0 accept only the flat layout's name."""
 
 MARK: Final = "member/METEORA"
 _MARK_TEXT: Final = (
@@ -43,13 +43,13 @@ _MARK_TEXT: Final = (
 )
 
 _BAR_CONTENT: Final = (8).to_bytes(8, "little") + b"\x08\x02\x10\x01\x1a\x02no\nMeteora keeps etcd from starting.\n"
-"""A record with a wrong checksum. etcd 3.4 takes one that it can't parse for a torn one, and cuts it off."""
+"""A well-formed record with a wrong checksum. etcd 3.4 would truncate an unparsable record as a torn write."""
 
 _LOG_FILE: Final = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")
 
 
 def log_files(directory: Path) -> list[Path]:
-    """Return the files of etcd's log, oldest first."""
+    """Return etcd's log files, oldest first."""
     return sorted(filter(_is_log_file, directory.glob("*.wal")))
 
 
@@ -58,24 +58,28 @@ def _is_log_file(path: Path) -> bool:
 
 
 def has_etcd_data(root: Path) -> bool:
-    """Return whether member/ has data of etcd. An etcd that fails at the bar has made an empty database before."""
+    """Return whether member/ holds etcd data.
+
+    Once the marker exists, a database alone doesn't count: etcd creates an empty one before the guard file stops it.
+    """
     if log_files(root / LOG):
         return True
     return any((root / SNAPSHOTS).glob("*.snap")) if is_taken_over(root) else (root / SNAPSHOTS).exists()
 
 
 def trace_of_etcd(root: Path, log_directory: Path | None, *, is_etcds: bool = False) -> str:
-    """Return a directory with data of etcd that a swap would not find, or a mark; else an empty text. Never raises.
+    """Return the path of a marker, or of etcd data that an in-place migration would miss, or "". Never raises.
 
-    A path below `root` is relative. The files that a swap has set aside don't count beside the reset-* of 0.6.0.
-    `is_etcds`: the node takes etcd's place. Any other may share a volume with an etcd, so nothing above it counts.
+    Paths under `root` are relative. Files set aside by a migration are ignored if a reset-* directory from 0.6.0
+    exists. Parent directories are searched only if the node replaces etcd (`is_etcds`), because other nodes may share a
+    volume with etcd.
     """
 
     def found(directory: Path, *patterns: str) -> list[Path]:
-        # `Path.glob` gives up at a directory without access, such as lost+found.
+        # `Path.glob` stops at an inaccessible directory, such as lost+found.
         return [Path(name) for each in patterns for name in sorted(glob(each, root_dir=directory, include_hidden=True))]  # noqa: PTH207
 
-    # A waiting node has made a new member/, so `mv member.bak member` puts the old one inside it.
+    # A waiting node has created a new member/, so `mv member.bak member` puts the old one inside it.
     if marks := found(root, "METEORA", "*/METEORA", f"*/{MARK}", "member/*/METEORA"):
         return str(marks[0])
     if inside := found(root, "member/*/snap/db"):
@@ -95,36 +99,36 @@ def trace_of_etcd(root: Path, log_directory: Path | None, *, is_etcds: bool = Fa
 
 
 def is_mark(trace: str) -> bool:
-    """Return whether a trace is that of a member of Meteora."""
+    """Return whether a result of `trace_of_etcd` is a Meteora marker."""
     return Path(trace).name == Path(MARK).name
 
 
 def is_barred(root: Path) -> bool:
-    """Return whether member/ has the bar."""
+    """Return whether member/ contains the guard file."""
     return bool(_bars_in(root / LOG))
 
 
 def is_taken_over(root: Path) -> bool:
-    """Return whether member/ is Meteora's."""
+    """Return whether member/ contains the marker, and so belongs to Meteora."""
     return (root / MARK).exists()
 
 
 def bar(root: Path, log_directory: Path | None, layout: str) -> None:
-    """Keep etcd from starting, durably, by the bar of this layout. `log_directory` is etcd's --wal-dir."""
+    """Durably create the guard file for `layout`, so that etcd can't start. `log_directory` is etcd's --wal-dir."""
     rename_bar(root, layout)
     # The name in --wal-dir never changes, because `meteora downgrade` does not know that directory.
     for directory, name in zip(_log_directories(root, log_directory), (BARS[layout], BARS[FLAT]), strict=False):
         if not _bars_in(directory):
             make_directory(directory, OWNER_ONLY)
             replace_file(directory / name, _BAR_CONTENT)
-        # A process that was killed may have made the name only.
+        # A killed process may have created the file without fsyncing the directory.
         sync_directory(directory)
     if layout == FLAT and not (root / HAS_MEMBER).exists():
         replace_file(root / HAS_MEMBER, b"")
 
 
 def rename_bar(root: Path, layout: str) -> None:
-    """Give an existing bar the name for this layout, durably."""
+    """Durably rename an existing guard file to its name in `layout`."""
     for path in _bars_in(root / LOG):
         if path.name != BARS[layout]:
             move(path, path.with_name(BARS[layout]))
@@ -135,24 +139,24 @@ def _bars_in(directory: Path) -> list[Path]:
 
 
 def lift_bar(root: Path, log_directory: Path | None) -> None:
-    """Let etcd start again, durably."""
+    """Durably remove the guard files, so that etcd can start again."""
     forget_member(root)
     for directory in _log_directories(root, log_directory):
         for path in _bars_in(directory):
             path.unlink()
             sync_directory(directory)
     with suppress(OSError):
-        (root / LOG).rmdir()  # Only if it was made for the bar.
+        (root / LOG).rmdir()  # Succeeds only if it held nothing but the guard file.
 
 
 def forget_member(root: Path) -> None:
-    """Note, durably, that a missing member/ means no reset."""
+    """Durably remove `has-member`, so that a missing member/ no longer indicates a reset."""
     (root / HAS_MEMBER).unlink(missing_ok=True)
     sync_directory(root)
 
 
 def take_over(root: Path, log_directory: Path | None, layout: str) -> None:
-    """Give a member's directory the bar, and then the mark, durably. A mark without a bar shows a deletion."""
+    """Durably create the guard file, then the marker. A marker without a guard file thus indicates a deletion."""
     make_directory(root / MEMBER, OWNER_ONLY)
     bar(root, log_directory, layout)
     if not is_taken_over(root):
@@ -160,14 +164,14 @@ def take_over(root: Path, log_directory: Path | None, layout: str) -> None:
 
 
 def write_mark(root: Path) -> None:
-    """Write the mark, durably. The text of earlier releases says that member/ has no data, so it must be replaced."""
+    """Durably write the marker, replacing the text from earlier releases, which claims that member/ has no data."""
     replace_file(root / MARK, _MARK_TEXT)
 
 
 def set_stray_database_aside(root: Path) -> Path | None:
-    """Rename a database beside the mark, and return its new path; None if there is none.
+    """Rename a stray etcd database in a marked directory. Return its new path, or None if nothing was renamed.
 
-    An etcd that fails at the bar leaves an empty one, which backup scripts would copy without an error.
+    When the guard file stops etcd, etcd leaves an empty database, which backup scripts would copy without an error.
     """
     with suppress(OSError):
         return (root / DATABASE).replace(root / f"{DATABASE}.unused")
@@ -175,13 +179,16 @@ def set_stray_database_aside(root: Path) -> Path | None:
 
 
 def disown(root: Path) -> None:
-    """Note, durably, that member/ is etcd's. Its files may have been copied into one that was Meteora's."""
+    """Durably remove the marker. etcd's files may have been copied into a member/ that belonged to Meteora."""
     (root / MARK).unlink(missing_ok=True)
     sync_directory(root / MEMBER)
 
 
 def set_etcd_aside(root: Path, target: Path) -> None:
-    """Move the database and the log, but not the bar, to the directory `target`, durably. A crash can be resumed."""
+    """Durably move etcd's database and log, except the guard file, to `target`. Resumable after a crash.
+
+    If their directory is on another mount, they move to a subdirectory of it named like `target`.
+    """
     name = target.name
     for part in (LOG, SNAPSHOTS):
         directory = root / part
@@ -197,9 +204,9 @@ def set_etcd_aside(root: Path, target: Path) -> None:
 
 
 def can_rename(source: Path, target: Path) -> bool:
-    """Return whether a file can be renamed from one directory to another: it can't leave its mount."""
+    """Return whether files can be renamed between two directories, which requires the same mount."""
     try:
-        # Linux compares the mounts before it looks for the file. Two mounts can have one device.
+        # Linux compares the mounts before it looks up the file. Two mounts can share a device.
         (source / "no such file").rename(target / "no such file")
     except OSError as error:
         if error.errno == errno.EXDEV:

@@ -1,4 +1,4 @@
-"""The file member/flags.json: the flags of the last `meteora etcd` that the way back needs, and no record has."""
+"""The file member/flags.json: flags of the last `meteora etcd` run, stored only here, for a rollback to etcd."""
 
 import json
 from contextlib import suppress
@@ -15,13 +15,13 @@ class EtcdFlags(NamedTuple):
 
     has_peer_tls: bool
     data_directory: str
-    """The absolute path of --data-dir. The reader may have a copy at another path."""
+    """The absolute path of --data-dir. The file may be read from a copy at another path."""
     log_directory: str
     """The absolute path of --wal-dir; empty without that flag."""
 
 
 def read_flags(root: Path) -> EtcdFlags | None:
-    """Return the flags in a data directory; None if the file is missing or damaged. Blocks."""
+    """Return the flags stored in a data directory, or None if the file is missing or corrupt. Blocks."""
     with suppress(OSError, ValueError):
         match json.loads((root / _FILE).read_bytes()):
             case {"has_peer_tls": bool(has_peer_tls), "data_directory": str(data), "log_directory": str(log)}:
@@ -32,6 +32,6 @@ def read_flags(root: Path) -> EtcdFlags | None:
 def note_flags(root: Path, flags: EtcdFlags) -> None:
     """Store the flags if they have changed. Blocks."""
     if read_flags(root) != flags:
-        with suppress(OSError):  # A node starts on a full disk, too.
+        with suppress(OSError):  # The node must start even on a full disk.
             (root / _FILE).unlink(missing_ok=True)
             replace_file(root / _FILE, json.dumps(flags._asdict()).encode() + b"\n")

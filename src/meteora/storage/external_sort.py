@@ -1,8 +1,8 @@
-"""Sorts more strings of bytes than fit into memory: sorted runs in a scratch file, which a merge reads.
+"""An external merge sort for byte strings that don't fit in memory. Sorted runs spill to a scratch file.
 
-The file has no name, so the system frees it however the process ends. A small input needs none.
+The file is anonymous, so the OS frees it however the process exits. Small inputs need no file.
 
-Rule: no step holds the GIL for more than about a millisecond, so a node can sort beside its event loop.
+Rule: no step holds the GIL for more than about a millisecond, so sorting doesn't stall a node's event loop.
 """
 
 import os
@@ -20,7 +20,7 @@ from meteora.storage.disk_space import disk_space
 from meteora.storage.open_directory import nameless_file
 
 RUN_BYTES: Final = 32 << 20
-"""Memory for entries that are not in the file."""
+"""Bytes of entries buffered in memory before they spill to the file as a run."""
 
 BATCH_ENTRIES: Final = 4_096
 """Entries that are sorted in one step."""
@@ -29,26 +29,26 @@ BLOCK_BYTES: Final = 32 << 10
 """Bytes of a run that are written or read at a time. A merge holds one block of each run."""
 
 SYNC_BYTES: Final = 1 << 20
-"""Bytes between two fsyncs beside a Raft log, whose own fsync must not wait behind one large write."""
+"""Bytes between fsyncs when sharing a disk with a Raft log, whose fsyncs must not wait behind one large write."""
 
 _ENTRY_BYTES: Final = 48
-"""Memory that an entry takes beside its own bytes."""
+"""Memory overhead per entry, in bytes."""
 
 _COUNT: Final = struct.Struct("=I")
 
 
 class Scratch(NamedTuple):
-    """The place for the file of a sort."""
+    """The location and constraints of a sort's scratch file."""
 
     directory: Path
     min_free_bytes: int = 0
-    """Bytes that must stay free on its disk."""
+    """Bytes that must remain free on the directory's disk."""
     has_log: bool = False
     """Whether a running node has its log on that disk."""
 
 
 class ExternalSort:
-    """Takes entries in any order, and then returns them in ascending order, any number of times."""
+    """A sorter that accepts entries in any order, and can then be iterated repeatedly in ascending order."""
 
     def __init__(self, scratch: Scratch) -> None:
         self._scratch = scratch
@@ -57,10 +57,10 @@ class ExternalSort:
         self._held_bytes = 0
         self._file: BinaryIO | None = None
         self._runs: list[tuple[int, int]] = []
-        """Where each run begins and ends in the file."""
+        """The start and end offset of each run in the file."""
 
     def add(self, entries: list[bytes]) -> Iterator[None]:
-        """Take some entries, and yield after each step of the work. Raises `DiskFull` or `DiskFailure`."""
+        """Add entries, yielding after each step of work. Raises `DiskFull` or `DiskFailure`."""
         self._unsorted += entries
         self._held_bytes += sum(map(len, entries)) + len(entries) * _ENTRY_BYTES
         if len(self._unsorted) >= BATCH_ENTRIES:
@@ -77,9 +77,9 @@ class ExternalSort:
         return merge(self._held(), *(self._read_run(*run) for run in self._runs))
 
     def close(self) -> None:
-        """Free the file."""
+        """Close and free the scratch file."""
         if self._file is not None:
-            with suppress(OSError):  # After a failed write, the buffer fails again.
+            with suppress(OSError):  # After a failed write, flushing the buffer fails again.
                 self._file.close()
 
     def _held(self) -> Iterable[bytes]:

@@ -1,4 +1,4 @@
-"""The findings of `meteora verify` in a raft log, in either of its formats."""
+"""The results of `meteora verify` for a Raft log in either format."""
 
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -15,11 +15,11 @@ class FoundLog:
     """The readable content of a raft log."""
 
     state: LogState | None = None
-    """None if it can't be read."""
+    """The log's state, or None if it is unreadable."""
     state_directory: str = ""
-    """The directory with the state that the log continues; empty while that is the first one."""
+    """The name of the log's state directory; empty for the initial `kv`."""
     terms: dict[int, int] = field(default_factory=dict)
-    """The term of each entry that is whole, by index."""
+    """The term of each intact entry, by index."""
 
     def term(self, index: int) -> int | None:
         """Return the term of the entry at `index`; None if that isn't known."""
@@ -29,7 +29,7 @@ class FoundLog:
 
 
 def check_watermark(path: Path, write_number: int, tell: Tell) -> None:
-    """Tell if the log in the directory `path`, whose last readable write has this number, has lost others."""
+    """Report lost writes if `write_number`, the log's last readable write, is below the watermark in `path`."""
     try:
         durable_number = read_watermark(path / "watermark")
     except StorageError as error:

@@ -1,7 +1,7 @@
-"""Durable writes that the event loop does not wait for.
+"""Durable writes that don't block the event loop.
 
-A short write goes directly to the disk, by one request of Linux AIO. Long writes go to the system's cache, as does the
-rest of a segment once a direct write was declined or slow to begin. Their fsync is done by AIO, or else by a thread.
+A small write goes directly to disk as a single Linux AIO request. Large writes go through the page cache, as does the
+rest of a segment after a direct write is declined or is slow to submit. AIO or, failing that, a thread fsyncs them.
 """
 
 import asyncio
@@ -20,38 +20,39 @@ from meteora.storage.linux_aio import MAX_WRITE_BYTES, LinuxAio
 from meteora.storage.segment_files import SegmentFile
 
 TRIAL_MILLISECONDS: Final = 5000
-"""Longest wait for the first fsync by the system. A sandbox may take it and never end it."""
+"""Timeout for the trial AIO fsync. A sandbox may accept the request and never complete it."""
 
 SLOW_BEGIN_SECONDS: Final = 0.005
-"""A direct write blocks the event loop while the device's queue is full. After one that took this long to begin, the
-rest of its segment goes to the cache."""
+"""Submission time in seconds above which the rest of the segment is written through the page cache. Submitting a direct
+write blocks the event loop while the device queue is full.
+"""
 
 Ended = Callable[[BaseException | None], object]
-"""Called at the end of a write: with None, or with the error."""
+"""A write's completion callback. It receives the error, or None on success."""
 
 _DECLINED: Final = frozenset({errno.EAGAIN, errno.EINVAL, errno.EOPNOTSUPP})
-"""Results of a direct write that are no fault of the disk. It would have had to wait, or the file system takes none."""
+"""Direct write errors that are not disk faults: the write would block, or the file system doesn't support it."""
 
 _log = get_logger("storage")
 
 
 class Fsyncs:
-    """Makes one write at a time durable."""
+    """A writer that performs one durable write at a time."""
 
     def __init__(self, thread: DiskThread, aio: LinuxAio | None = None) -> None:
-        """`thread` does the fsyncs if `aio` is None, or takes none."""
+        """Use `aio` for fsyncs, and fall back to `thread` if `aio` is None or rejects a request."""
         self._disk_thread = thread
         self._aio = aio
         self._has_fallen_back = False
         self._has_written_directly = False
         self._logged_causes: set[str] = set()
-        """The reasons for writes through the cache that the node has logged."""
+        """The reasons already logged for writing through the page cache."""
         self._loop: asyncio.AbstractEventLoop | None = None
-        """The loop that hears of the ends."""
+        """The event loop that receives completions."""
         self._file: SegmentFile
         self._ended: Ended
         self._direct: tuple[int, bytes] | None = None
-        """Offset and data of the request under way; None if it is an fsync."""
+        """Offset and data of the request in flight, or None if it is an fsync."""
 
     def begin(self, ended: Ended, file: SegmentFile, offset: int, data: bytes) -> None:
         """Begin a durable write of whole blocks. All earlier writes to `file` must be durable.
@@ -85,7 +86,7 @@ class Fsyncs:
                 if perf_counter() - began_at > SLOW_BEGIN_SECONDS:
                     self._leave_direct(file, "a direct write was slow to submit")
         except OSError as error:
-            # Nothing was begun. If the file is the reason, the next way will find out.
+            # Nothing was submitted. If the file is at fault, the fallback will report that.
             if direct is not None:
                 self._leave_direct(file, _declined(error.errno or errno.EIO))
             elif not self._has_fallen_back:
@@ -98,7 +99,7 @@ class Fsyncs:
         try:
             number = aio.result()
         except OSError as error:
-            # It is not known whether the request has ended.
+            # It is unknown whether the request has completed.
             self._ended(self._file.failed(error.errno or errno.EIO))
             return
         if self._direct is not None and number == 0 and not self._has_written_directly:
@@ -111,10 +112,10 @@ class Fsyncs:
             self._ended(self._file.failed(number) if number else None)
 
     def _write_to_cache(self, offset: int, data: bytes) -> None:
-        """Repeat a direct write in the other way, which the rest of its segment takes too."""
+        """Retry a declined direct write through the page cache, which the rest of the segment also uses."""
         try:
             self.begin(self._ended, self._file, offset, data)
-        except BaseException as error:  # noqa: BLE001  whatever it is, the caller waits for an end
+        except BaseException as error:  # noqa: BLE001  the caller is waiting for the callback
             self._ended(error)
 
     def _leave_direct(self, file: SegmentFile, cause: str) -> None:
@@ -122,19 +123,19 @@ class Fsyncs:
         self._log_cache(cause)
 
     def _log_cache(self, cause: str) -> None:
-        """Log each cause once: every segment begins with direct writes again."""
+        """Log each cause only once, because every new segment tries direct writes again."""
         if cause not in self._logged_causes:
             self._logged_causes.add(cause)
             _log.info("the node writes its log through the cache", cause=cause, until="the next segment")
 
     def _stop_listening(self) -> None:
         if self._aio is not None and self._loop is not None and not self._loop.is_closed():
-            # uvloop's method returns no bool, although its type says so.
+            # uvloop's method doesn't return a bool, despite its annotation.
             cast(Any, self._loop).remove_reader(self._aio.eventfd)
         self._loop = None
 
     def close(self) -> None:
-        """Wait for the request under way, and free everything. Call it on the thread of the loop."""
+        """Wait for the AIO request in flight, and release all resources. Call this on the event loop's thread."""
         self._stop_listening()
         if self._aio is not None:
             self._aio.close()
@@ -142,7 +143,7 @@ class Fsyncs:
 
 
 def aio_for(path: Path) -> LinuxAio | None:
-    """Return what can fsync files beside that at `path` without a thread; None if the system can't. Blocks."""
+    """Return an AIO context if a trial fsync of the file `path` succeeds with it, otherwise None. Blocks."""
     try:
         aio = LinuxAio()
     except OSError as error:
@@ -152,7 +153,7 @@ def aio_for(path: Path) -> LinuxAio | None:
     if result == 0:
         return aio
     _log_fallback("the first fsync timed out" if result is None else os.strerror(result))
-    # To free what never ends would take for ever.
+    # Closing a context with a stuck request would block forever.
     if result is not None:
         with suppress(OSError):
             aio.close()
@@ -168,7 +169,7 @@ def _log_fallback(cause: str) -> None:
 
 
 def _try_sync(aio: LinuxAio, path: Path) -> int | None:
-    """Return the error number of a first fsync, 0 for success; None if it does not end."""
+    """Run a trial fsync. Return its errno, 0 on success, or None on timeout."""
     try:
         with path.open("rb") as file:
             aio.begin_sync(file.fileno())

@@ -13,49 +13,51 @@ from meteora.features import ensure_supported
 from meteora.storage.directory_lock import unusable
 
 FORMAT_VERSION: Final = 3
-"""Earlier formats have the log in a database (`meteora.storage.legacy.log_migration`)."""
+"""The current directory format. Earlier formats keep the log in RocksDB (`meteora.storage.legacy.log_migration`)."""
 
 FIRST_FORMAT: Final = 1
 FORMAT_WITH_LEVELS: Final = 2
-"""Releases that know no feature level refuse this format, and say why."""
+"""The format that added feature levels. Releases that predate it reject it with a clear error."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Identity:
-    """Whose state a data directory holds."""
+    """The identity of the node that owns a data directory."""
 
     node_id: int
-    """0 until a cluster has chosen it."""
+    """The node id, or 0 until a cluster assigns one."""
     instance_id: int
-    """Drawn once for this state; tells a node that joins again from another with the same id. Never 0."""
+    """A random nonzero id for this state. It distinguishes a rejoining node from another with the same node id."""
     cluster_id: int = 0
-    """0 while the node has not joined one."""
+    """The cluster id, or 0 until the node joins a cluster."""
     removed: bool = False
-    """The node was removed from its cluster: it must not take part with this state again."""
+    """Whether the node was removed from its cluster. If so, it must never participate with this state again."""
     recovering: bool = False
-    """The node is being made a cluster of its own, `cluster_id`, and that is not done yet: it must not take part."""
+    """Whether recovery into the new cluster `cluster_id` is unfinished. If so, the node must not participate."""
     diverged: str = ""
-    """How its state was found to differ from that of the others: it must not take part. Empty if it was not."""
+    """How the state diverged from the other replicas, or empty if it hasn't. A diverged node must not participate."""
     peers: tuple[str, ...] = ()
-    """Of a removed node: the Raft addresses of the members that it knew last, any of which can let it in anew.
-    Of a cluster's only member: the addresses at which a start has found another cluster."""
+    """Raft addresses. For a removed node, the last known members, any of which can readmit it. For a cluster's only
+    member, the addresses at which it discovered another cluster at startup.
+    """
     level: int = 0
-    """The feature level that its cluster had at least, so that an older release is told so before it opens anything."""
+    """A lower bound on the cluster's feature level, so that an older release fails before it opens any data."""
     founder: bool = False
-    """The node founded its cluster from an empty directory. Since feature level 3."""
+    """Whether the node bootstrapped its cluster from an empty directory. Since feature level 3."""
     claimed: str = ""
-    """The error with which a peer's call has shown that the member is another directory: this one is an old copy, or
-    has founded a second cluster. It must not start. Since feature level 3."""
+    """The error recorded when a peer's request showed that this member has a different data directory. This directory
+    is then a stale copy or has bootstrapped a second cluster, and the node must not start. Since feature level 3.
+    """
     committed_revision: int = 0
-    """While `recovering`: the last revision that was known to be committed before. Since feature level 3."""
+    """The last revision known to be committed before recovery. Set only while `recovering`. Since feature level 3."""
 
 
 _UNKNOWN: Final = Identity(node_id=0, instance_id=0)
-"""Stands for an identity that is damaged or gone."""
+"""Placeholder for a corrupt or missing identity."""
 
 
 def read_identity(path: Path) -> Identity | None:
-    """Whose state is in the directory at `path`; None if nobody's. Changes nothing. Raises `DataDirectoryError`."""
+    """Return the identity in the directory `path`, or None if it has none. Read-only. Raises `DataDirectoryError`."""
     try:
         content = (path / "identity").read_bytes()
     except FileNotFoundError:
@@ -72,7 +74,7 @@ def read_identity(path: Path) -> Identity | None:
 
 
 def identity_or_unknown(path: Path) -> Identity:
-    """Return the identity in `path`. A damaged or missing one has the ids 0. Raises `DataDirectoryError`."""
+    """Return the identity in `path`, with ids of 0 if it is corrupt or missing. Raises `DataDirectoryError`."""
     with suppress(DirectoryDamaged):
         return read_identity(path) or _UNKNOWN
     return _UNKNOWN
@@ -92,7 +94,7 @@ def encode_identity(identity: Identity, version: int) -> bytes:
 
 
 def _decode(path: Path, content: bytes) -> Identity:
-    """The identity in a file. Raises `ValueError` and its like if there is none."""
+    """Decode an identity file. Raises `ValueError` or a similar error if it is malformed."""
     fields: dict[str, Any] = json.loads(content)
     if fields.pop("checksum") != checksum_of(fields):
         raise ValueError("its checksum does not match")

@@ -1,23 +1,23 @@
-"""The names in a data directory, and where its *store* is: the directory with all of a member's data.
+"""The file names in a data directory, and the location of its *store*, which holds all of a member's data.
 
 Under `meteora start` the data directory is the store: the *flat* layout. Under `meteora etcd` the store is
 member/store/, because etcd's runbooks copy, mount and replace member/: the *nested* layout. `etcd_files` describes the
-rest of member/, and `layout_migration` converts between the layouts. A store has:
+rest of member/, and `layout_migration` converts between the layouts. A store contains:
 
     LOCK                        held while a process uses the store (see `meteora.storage.directory_lock`)
     identity                    the member that owns the data (see `meteora.storage.identity`)
     identity-in-state,
     catching-up                 the progress of a new member (see `meteora.storage.data_directory`)
-    promises                    what the peers have promised (see `meteora.storage.promises_file`)
-    raft/, kv/                  the log and the state; kv-INDEX/ in place of kv/ once a snapshot was installed
-    snapshot-in/, snapshot-out/ a snapshot that is received, and one that was made (see `meteora.state.installation`)
-    unfinished-restore/         another store, while a backup is restored (see `meteora.offline.restore`)
-    removed-YYYYmmdd-HHMMSS/    identity, log and state of a node that was removed and joined again
-    damaged-YYYYmmdd-HHMMSS/    the same, of a node that has replaced its former self
-    swap                        the progress of a migration from etcd (see `meteora.server.swap.note`)
+    promises                    the peers' acknowledgements (see `meteora.storage.promises_file`)
+    raft/, kv/                  the log and the state; kv-INDEX/ replaces kv/ once a snapshot is installed
+    snapshot-in/, snapshot-out/ incoming and outgoing snapshots (see `meteora.state.installation`)
+    unfinished-restore/         a staging store, while a backup is being restored (see `meteora.offline.restore`)
+    removed-YYYYmmdd-HHMMSS/    the old identity, log and state of a node that was removed and has rejoined
+    damaged-YYYYmmdd-HHMMSS/    the same, for a node that has replaced its corrupt instance
+    swap                        the progress of an in-place migration from etcd (see `meteora.server.swap.note`)
     auto-tls/                   self-signed certificates
 
-All functions block, and raise `OSError`.
+All functions block, and may raise `OSError`.
 """
 
 import re
@@ -36,13 +36,13 @@ PROMISES: Final = "promises"
 SWAP: Final = "swap"
 
 UNFINISHED_RESTORE: Final = "unfinished-restore"
-"""While it is there, and no identity, no node may start."""
+"""The staging directory of a restore. No node may start while it exists and `identity` doesn't."""
 
 STAMP: Final = "[0-9]" * 8 + "-" + "[0-9]" * 6 + "*"
-"""Matches the time in the name of an aside directory, and no file of an installer."""
+"""Glob for the timestamp in the name of a set-aside directory, strict enough not to match installer files."""
 
 _FROM_OTHERS: Final = re.compile(r"\..*|lost\+found")
-"""Names that count as nothing in a directory: hidden files, and those of file systems."""
+"""Names ignored in a data directory: hidden files and lost+found."""
 
 _DATABASES: Final = re.compile(r"raft|kv(-[0-9]+)?")
 
@@ -50,15 +50,15 @@ OF_MEMBER: Final = re.compile(
     rf"{_DATABASES.pattern}|(identity|catching-up|swap)([.]new)?|promises|snapshot-(in|out)|{UNFINISHED_RESTORE}"
     r"|identity-in-state|(removed|damaged)-[0-9]{8}-[0-9-]+"
 )
-"""Names of all that a node knows about its cluster. `grep -E` can read this pattern, too."""
+"""Names of all files that hold a member's data. The pattern must also be valid for `grep -E`."""
 
 MAY_BE_THERE: Final = re.compile(
     rf"{_FROM_OTHERS.pattern}|{OF_MEMBER.pattern}|LOCK|auto-tls|identity.*|(removed|damaged|reset)-.*"
 )
-"""Names that a directory may have before a node takes it. Releases 0.5.0 and 0.6.0 kept reset data in reset-*."""
+"""Names allowed in a directory that has no identity. Releases 0.5.0 and 0.6.0 kept reset data in reset-*."""
 
 _MADE_HERE: Final = re.compile(rf"{OF_MEMBER.pattern}|LOCK|auto-tls|(has-)?member|(reset|etcd)-[0-9]{{8}}-[0-9-]+")
-"""Names of all that a node or a command makes."""
+"""Names of the files and directories that a node or a command creates."""
 
 
 def layout_of(root: Path) -> str:
@@ -99,12 +99,12 @@ def member_files(store: Path) -> list[Path]:
 
 
 def has_member_files(root: Path) -> bool:
-    """Return whether a data directory has any of a member's data, in either layout."""
+    """Return whether a data directory holds any member data, in either layout."""
     return bool(member_files(root) or member_files(root / NESTED))
 
 
 def contents(path: Path) -> list[Path]:
-    """Return the files in `path`, without those that count as nothing; none if it is missing. Raise `OSError`."""
+    """Return the entries in `path`, if it exists, except hidden files and lost+found. Raises `OSError`."""
     return [each for each in path.iterdir() if not _FROM_OTHERS.fullmatch(each.name)] if path.exists() else []
 
 
@@ -114,13 +114,13 @@ def old_data_in(path: Path) -> str:
 
 
 def databases(path: Path) -> list[Path]:
-    """Return the directories of the log and of the states."""
+    """Return the log directory and the state directories."""
     return [*path.glob("raft"), *sorted(each for each in path.glob("kv*") if _DATABASES.fullmatch(each.name))]
 
 
 def give_to_owner(root: Path, layout: str = FLAT) -> None:
-    """Give the files that root has made in a data directory to the directory's owner. Never raises."""
+    """Chown the files created as root in a data directory to the directory's owner. Never raises."""
     if layout == NESTED:
-        # As a volume or a link, member/ has an owner of its own.
+        # If member/ is a volume or a symlink, it can have a different owner.
         give_to_owner_of(root / "member", (each for each in root.glob("member/*") if each.name != "lost+found"))
     give_to_owner_of(root, (each for each in root.glob("*") if _MADE_HERE.fullmatch(each.name)))

@@ -1,13 +1,13 @@
-"""Moves a store into member/store/ at a start of `meteora etcd`, and out again for `meteora downgrade`.
+"""Migration of a store into member/store/ when `meteora etcd` starts, and back out for `meteora downgrade`.
 
-Each step is one durable rename, under the locks of both places. After a crash, either direction can resume:
+Each step is one durable rename, with both locations locked. After a crash, either direction can resume:
 
-- The guard file has its nested name before any data moves in, and until all has moved out. Releases 0.5.0 and 0.6.0
-  take that file for etcd's log, and refuse the directory. Without it, they would serve an empty cluster.
-- `identity` moves in last, and out first. So a nested store with an identity is complete.
+- The guard file has its nested name before any data moves in, and until all data has moved out. Releases 0.5.0 and
+  0.6.0 mistake that file for etcd's log, and reject the directory. Without it, they would serve an empty cluster.
+- `identity` moves in last and out first, so a nested store with an identity is complete.
 - No rename overwrites anything, and no data is copied.
 
-`meteora restore` makes flat stores, so this migration is not only for old directories.
+`meteora restore` creates flat stores, so this migration is not only for old directories.
 """
 
 import errno
@@ -41,7 +41,7 @@ from meteora.storage.layout import (
 _IMPOSSIBLE: Final = frozenset(
     (errno.EXDEV, errno.EBUSY, errno.ELOOP, errno.ENOSPC, errno.EDQUOT, errno.EROFS, errno.EACCES, errno.EPERM)
 )
-"""Errors of a step that has changed nothing: a mount, overlayfs, a relative link, a full disk, a missing permission."""
+"""Errors after which a step has had no effect. Causes: mounts, overlayfs, relative links, a full disk, permissions."""
 
 _COPY_IN: Final = (
     f"names=$(command ls | command grep -xE '{OF_MEMBER.pattern}|{AUTO_TLS}') && "
@@ -50,15 +50,15 @@ _COPY_IN: Final = (
     f"mv -T {NESTED}.new {NESTED} && sync && rm -r $names"
 )
 _COPY_OUT: Final = f"cp -aL {NESTED}/* . && sync && mv -T {NESTED} {NESTED}.old && rm -r {NESTED}.old"
-"""Commands for operators. Wherever one is interrupted, an existing member/store is complete."""
+"""Shell commands for operators. Even if one is interrupted, member/store is either complete or absent."""
 
 _log = get_logger("storage")
 
 
 def nest_store(name: Path) -> None:
-    """Give a data directory a nested store: a new one, or its flat one. Raises `DataDirectoryError`.
+    """Create a nested store, or move an existing flat store into place. Raises `DataDirectoryError`.
 
-    If the flat store can't be renamed, it stays, and the log has a warning.
+    If the flat store can't be renamed, keep it and log a warning.
     """
     with directory_errors(name):
         if name.absolute().match(NESTED) and etcd_files.is_taken_over(name.absolute().parents[1]):
@@ -83,11 +83,11 @@ def nest_store(name: Path) -> None:
 
 
 def flatten_store(name: Path) -> None:
-    """Give a directory of `meteora etcd` the layout of releases 0.5.0 and 0.6.0. Raises `DataDirectoryError`."""
+    """Convert a `meteora etcd` directory to the layout of releases 0.5.0 and 0.6.0. Raises `DataDirectoryError`."""
     with closing(DirectoryLock.for_writing(name, layout=FLAT)) as lock, directory_errors(lock.root):
         root = lock.root
         try:
-            is_half_moved(root)  # Refuses two stores.
+            is_half_moved(root)  # Raises if there are two stores.
             if etcd_files.has_etcd_data(root):
                 raise DataDirectoryError(
                     f"data directory {root} also contains etcd data: start `meteora etcd` first, to finish its "
@@ -124,11 +124,11 @@ def _migrate(lock: DirectoryLock) -> None:
     root = lock.root
     refuse_unfinished_restore(root)
     refuse_unfinished_reset(lock)
-    identity_or_unknown(root)  # Refuses the directory of a newer release.
+    identity_or_unknown(root)  # Raises if the directory requires a newer release.
     if etcd_files.has_etcd_data(root):
         if is_half_moved(root):
             raise two_stores_error(root)
-        # Either the start refuses the two stores, or it resumes a swap that an earlier release has begun.
+        # Startup either rejects the two stores, or resumes an in-place migration begun by an earlier release.
         _warn_of_flat_store("member/ contains etcd data", "restart the node once it is serving")
         return
     if is_half_moved(root) and not etcd_files.can_rename(root, root / NESTED):
@@ -167,7 +167,7 @@ def _move_out(root: Path) -> None:
             _move_all([*reversed(own), *store.glob(AUTO_TLS)], root)
             (store / LOCK).unlink()
         with suppress(OSError):
-            store.rmdir()  # Unless it has files of others.
+            store.rmdir()  # Fails if it contains unrelated files.
     if (root / MEMBER).exists() and etcd_files.can_rename(root / MEMBER, root):
         _move_all(root.glob(f"{MEMBER}/etcd-{STAMP}"), root)
     # A killed process may have left its last rename without an fsync.
@@ -175,7 +175,7 @@ def _move_out(root: Path) -> None:
 
 
 def _move_all(paths: Iterable[Path], directory: Path) -> None:
-    """Rename each path whose name is free in `directory`. The callers have checked that for a member's files."""
+    """Move each path into `directory`, skipping names that exist there. Callers rule that out for member files."""
     for path in list(paths):
         if path.is_symlink() and not path.readlink().is_absolute():
             raise OSError(errno.ELOOP, "a relative link would break", str(path))
@@ -184,7 +184,7 @@ def _move_all(paths: Iterable[Path], directory: Path) -> None:
 
 
 def _remedy(name: Path, error: OSError, script: str) -> str:
-    """Return the steps that take the place of an impossible rename. `script` copies the store to the other mount."""
+    """Return manual instructions for a rename that is impossible. `script` copies the store to the other mount."""
     if error.errno == errno.EXDEV:
         return f"run `cd {shlex.quote(str(name.absolute()))} && {script}` as the node's user"
     if error.errno == errno.EBUSY:

@@ -1,10 +1,10 @@
-"""Fsyncs and direct writes that no thread waits for: Linux does them, and an eventfd says that one has ended.
+"""Fsyncs and direct writes through Linux AIO. No thread waits for them: an eventfd signals completion.
 
-Handing an fsync to a thread and back costs some 100 microseconds, because the interpreter's lock changes hands twice.
-With its fsync on a thread, a write takes 1.15 times the CPU.
+Handing an fsync to a thread and back costs about 100 microseconds, because the GIL changes hands twice. That makes a
+write use 1.15 times as much CPU.
 
-These are the system calls behind `libaio`, called by libc's `syscall`. `close` blocks, and so does a write while the
-device's queue is full.
+This module makes the system calls behind `libaio` through libc's `syscall`. `close` blocks, and so does a write while
+the device queue is full.
 """
 
 import ctypes
@@ -18,18 +18,19 @@ from typing import Final
 MAX_WRITE_BYTES: Final = 64 << 10
 
 _NUMBERS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2)}
-"""Of io_setup, io_destroy, io_getevents and io_submit, for 64-bit programs, by machine."""
+"""System call numbers of io_setup, io_destroy, io_getevents and io_submit for 64-bit programs, by architecture."""
 
 _REQUEST: Final = struct.Struct("=Q4xiH2xIQQq8xII")
-"""`struct iocb` with little-endian numbers: number, flags of the write, operation, descriptor, address, length, offset,
-flags of the request, eventfd."""
+"""Little-endian `struct iocb`: request number, write flags, operation, descriptor, address, length, offset, request
+flags, eventfd.
+"""
 
 _EVENT: Final = struct.Struct("=Q8xq8x")
 """`struct io_event`: the number of the request, and its result."""
 
 _REQUEST_AT: Final = MAX_WRITE_BYTES
 _EVENT_AT: Final = _REQUEST_AT + 64
-"""Their offsets in the memory that the system shares. The data come first, because they must begin at a page."""
+"""Offsets of both structs in the buffer passed to the kernel. The data comes first, since it must be page-aligned."""
 
 _PWRITE: Final = 1
 _FDSYNC: Final = 3
@@ -38,38 +39,38 @@ _TELL_EVENTFD: Final = 1
 
 
 class LinuxAio:
-    """Does one request at a time. A caller that no longer waits for a sync can begin the next request."""
+    """An AIO context for one request at a time. A caller may abandon a sync and submit the next request."""
 
     def __init__(self) -> None:
-        """Raise `OSError` if the system has no AIO, or none left: `fs.aio-max-nr`."""
-        # A 32-bit Python on a 64-bit kernel sees the same machine, but the numbers mean other calls there.
+        """Create the context. Raises `OSError` if AIO is unsupported or `fs.aio-max-nr` is reached."""
+        # A 32-bit Python on a 64-bit kernel reports the same machine, but uses different system call numbers.
         if sys.platform != "linux" or os.uname().machine not in _NUMBERS or sys.maxsize < 2**32:
             raise OSError("no asynchronous fsync on this system")
         setup, destroy, get_events, submit = map(ctypes.c_long, _NUMBERS[os.uname().machine])
-        # With the interpreter's lock: giving it away would cost more than these calls take.
+        # Keep the GIL: releasing it would cost more than these calls do.
         self._call = ctypes.PyDLL(None, use_errno=True).syscall
         self._call.restype = ctypes.c_long
         context, one = ctypes.c_ulong(), ctypes.c_long(1)
         _check(self._call(setup, one, ctypes.byref(context)))
         self.eventfd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        """Readable when a request has ended."""
+        """A descriptor that becomes readable when a request completes."""
         self._memory = mmap.mmap(-1, _EVENT_AT + _EVENT.size, flags=mmap.MAP_PRIVATE)
         self._address = ctypes.addressof(ctypes.c_char.from_buffer(self._memory))
         self._submit = (submit, context, one, ctypes.pointer(ctypes.c_void_p(self._address + _REQUEST_AT)))
         self._get_events = (get_events, context, one, one, ctypes.c_void_p(self._address + _EVENT_AT), None)
         self._destroy = (destroy, context)
         self._number = self._size_bytes = 0
-        """Of the last request."""
+        """The number and size of the latest request."""
 
     def begin_sync(self, descriptor: int) -> None:
-        """Begin an fdatasync of a file. Raise `OSError` if it can't begin: then nothing was synced, nor has failed."""
+        """Submit an fdatasync. Raises `OSError` if submission fails, in which case no sync was attempted."""
         self._size_bytes = 0
         self._begin(_FDSYNC, 0, descriptor, 0, 0)
 
     def begin_write(self, descriptor: int, offset: int, data: bytes) -> None:
-        """Begin to write whole blocks, `MAX_WRITE_BYTES` at most, to a file that is open with `O_DIRECT`.
+        """Submit a write of whole blocks, at most `MAX_WRITE_BYTES`, to a file opened with `O_DIRECT`.
 
-        Raise `OSError` if it can't begin. Its result is `EAGAIN` if the file system would have had to wait.
+        Raises `OSError` if submission fails. The result is `EAGAIN` if the write would block or is incomplete.
         """
         self._size_bytes = len(data)
         self._memory[: len(data)] = data
@@ -83,7 +84,7 @@ class LinuxAio:
         _check(self._call(*self._submit))
 
     def result(self) -> int | None:
-        """Return the error number of the request that was begun last, 0 for success; None if it has not ended."""
+        """Return the errno of the latest request, 0 on success, or None if it has not completed."""
         try:
             ended = os.eventfd_read(self.eventfd)
         except BlockingIOError:
@@ -97,7 +98,7 @@ class LinuxAio:
         return error
 
     def close(self) -> None:
-        """Wait for the request under way, and free everything."""
+        """Wait for the request in flight, and release all resources."""
         self._call(*self._destroy)
         os.close(self.eventfd)
         self._memory.close()

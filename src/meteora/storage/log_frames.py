@@ -1,26 +1,26 @@
-"""The format of the raft log: segments, which are files, and the frames in them. All of the format is in this file.
+"""The on-disk format of the Raft log: segment files and their frames. This file defines the entire format.
 
     segment  a header, zeros up to the next block, frames
-    header   magic (8 bytes), number of the segment (8), number and checksum of the last frame before it (8 and 4),
-             CRC-32 of all that (4)
-    frame    CRC-32 of the rest (4), length of the content (4), number (8), content, zeros up to the next block
-    content  opening (4), last index, term, vote, commit, index and term of the base (8 each), length (1) and name of
-             the state directory (empty while that is `kv`), entries
+    header   magic (8 bytes), segment number (8), number and checksum of the preceding frame (8 and 4),
+             CRC-32 of these fields (4)
+    frame    CRC-32 of the rest (4), content length (4), number (8), content, zeros up to the next block
+    content  opening (4), last index, term, vote, commit, base index and base term (8 each), length (1) and name of
+             the state directory (empty for `kv`), entries
     entry    length (4), the entry as `meteora.raft.entry` encodes it
 
-A frame is one write. It says by itself what a whole log looks like after it: entries from the base to the last index.
-Those that it brings replace all that were at or after the index of the first. The base is the index and term of the
-entry before the first of the log: (0, 0) until the log is cut or replaced.
+A frame is one write. It records the log's full extent after that write, from the base to the last index. Its entries
+replace all existing entries from its first index onward. The base is the index and term of the entry before the log's
+first: (0, 0) until the log is compacted or reset.
 
-A block has 4 KiB. Frames and segments begin at blocks, so no block that is durable is ever written again.
+A block is 4 KiB. Frames are block-aligned, so an append never rewrites a block of a durable frame.
 
-Files are used again, and a power loss may keep any of the blocks that were not fsynced. So a reader has to tell the
-next frame from an older one:
+Files are recycled, and any subset of unsynced blocks may survive a power loss. A reader must therefore distinguish the
+next frame from a stale one:
 
-- Frames are numbered without a gap, over all segments.
-- The checksum of a frame continues from that of the frame before it.
-- All frames of one opening of the log have the same random number, and the first one is durable before anybody relies
-  on the log. So a frame that a crash has cut off neither follows from a later one, nor is completed by its blocks.
+- Frames are numbered consecutively across all segments.
+- Each frame's checksum is seeded with the previous frame's.
+- `opening` is a random number chosen each time the log is opened, and the first frame with it is durable before the log
+  is used. A frame cut off by a crash can thus neither chain onto a later frame nor be completed by its blocks.
 
 Numbers are big-endian.
 """
@@ -36,7 +36,7 @@ from meteora.raft.message import HardState
 BLOCK_BYTES: Final = 4096
 
 _MAGIC: Final = b"METLOG\0\1"
-"""Ends with the version of the format."""
+"""The magic number, which ends with the format version."""
 
 _SEGMENT: Final = struct.Struct(">8sQQI")
 _CHECKSUM: Final = struct.Struct(">I")
@@ -51,62 +51,62 @@ HEADER_BYTES: Final = _CHECKSUM.size + _FRAME.size
 _ZEROS: Final = memoryview(bytes(BLOCK_BYTES))
 
 _new: Final = tuple.__new__
-"""Makes a named tuple of all its fields, in a quarter of the time that its class takes."""
+"""Builds a named tuple from all its fields, four times as fast as calling the class."""
 
 
 class Malformed(Exception):
-    """Bytes that are no frame, or no segment."""
+    """Data that is not a valid frame or segment."""
 
 
 class Base(NamedTuple):
-    """The entry before the first of a log: what came up to it is in the state machine only."""
+    """The entry before a log's first entry. Everything up to it exists only in the state machine."""
 
-    index: int = 0  # type: ignore[assignment]  # hides tuple.index, which nobody asks of a base
+    index: int = 0  # type: ignore[assignment]  # shadows tuple.index, which is unused here
     term: int = 0
 
 
 class LogState(NamedTuple):
-    """The state that every write to the log carries: it says by itself what a whole log looks like after it."""
+    """The log's metadata after a write. Every write stores it in full."""
 
     last_index: int = 0
     hard_state: HardState = HardState()
     base: Base = Base()
     state_directory: str = ""
-    """The directory with the state that the log continues; empty while that is the first one."""
+    """The name of the log's state directory; empty for the initial `kv`."""
 
 
 class Link(NamedTuple):
-    """The number and the checksum of a frame, from which the next one continues."""
+    """A frame's number and checksum, to which the next frame is chained."""
 
     number: int = 0
     checksum: int = 0
 
 
 class Frame(NamedTuple):
-    """One write, as it was read."""
+    """One decoded write."""
 
     link: Link
-    """Its own number and checksum."""
+    """This frame's number and checksum."""
     state: LogState
     entries: Sequence[bytes]
-    """Each as it was encoded."""
+    """The entries, still encoded."""
     size_bytes: int
-    """All blocks that it takes."""
+    """Size on disk, including the padding to whole blocks."""
 
 
 def whole_blocks(size_bytes: int) -> int:
-    """Return the length of as many blocks as are needed."""
+    """Round `size_bytes` up to a multiple of the block size."""
     return -(-size_bytes // BLOCK_BYTES) * BLOCK_BYTES
 
 
 def encode_header(segment: int, before: Link) -> bytes:
-    """Return the first block of a segment whose frames follow that of `before`."""
+    """Return the header block of a segment whose first frame follows `before`."""
     header = _SEGMENT.pack(_MAGIC, segment, *before)
     return (header + _CHECKSUM.pack(crc32(header))).ljust(BLOCK_BYTES, b"\0")
 
 
 def decode_header(segment: int, block: bytes) -> Link | None:
-    """Return what the frames of a segment continue from; None if its file was not yet begun under this number."""
+    """Return the link that precedes a segment's frames, or None if `block` is not a valid header for `segment`."""
     if len(block) < _SEGMENT.size + _CHECKSUM.size:
         return None
     magic, number, last_frame, checksum = _SEGMENT.unpack_from(block)
@@ -117,7 +117,7 @@ def decode_header(segment: int, block: bytes) -> Link | None:
 
 
 def encode_frame(before: Link, opening: int, state: LogState, entries: Sequence[bytes]) -> tuple[Link, bytes]:
-    """Return a frame, in whole blocks, and what the next one continues from. The frame gets the next number."""
+    """Encode the frame that follows `before`. Return its link and its bytes, padded to whole blocks."""
     number = before.number + 1
     name = state.state_directory.encode("ascii")
     hard, base = state.hard_state, state.base
@@ -145,7 +145,7 @@ def frame_bytes(header: bytes, limit_bytes: int) -> int:
 
 
 def decode_frames(before: Link, segment: bytes) -> Iterator[tuple[int, Frame]]:
-    """Return the frames of a segment that follow `before`, each with its offset. Raises `Malformed`."""
+    """Yield the offset and content of each frame in a segment that follows `before`. Raises `Malformed`."""
     view = memoryview(segment)
     offset = BLOCK_BYTES
     while (frame := _decode_frame(before, view, offset)) is not None:
@@ -155,7 +155,7 @@ def decode_frames(before: Link, segment: bytes) -> Iterator[tuple[int, Frame]]:
 
 
 def salvage_frames(before: Link, segment: bytes) -> Iterator[tuple[Link, Frame | None]]:
-    """Yield each frame with its link, and None for one whose content is damaged. Raises `Malformed`."""
+    """Yield (link, frame) pairs, with None in place of a corrupt frame. Raises `Malformed`."""
     view = memoryview(segment)
     offset = BLOCK_BYTES
     while offset + HEADER_BYTES <= len(view):
@@ -169,7 +169,7 @@ def salvage_frames(before: Link, segment: bytes) -> Iterator[tuple[Link, Frame |
 
 
 def _decode_frame(before: Link, segment: memoryview, offset: int) -> Frame | None:
-    """Return the frame at `offset`; None if there is none that follows `before`: the log ends."""
+    """Return the frame at `offset`, or None if the data there is not a valid successor of `before`."""
     begins_at = offset + HEADER_BYTES
     if begins_at > len(segment):
         return None
@@ -185,7 +185,7 @@ def _decode_frame(before: Link, segment: memoryview, offset: int) -> Frame | Non
 
 
 def decode_content(number: int, content: bytes) -> tuple[LogState, Sequence[bytes]]:
-    """Return the state and the entries in the content of the frame `number`. Raises `Malformed`."""
+    """Decode the content of frame `number` into its state and entries. Raises `Malformed`."""
     try:
         _, last_index, term, vote, commit, base_index, base_term, name_bytes = _STATE.unpack_from(content)
         entries_at = _STATE.size + name_bytes

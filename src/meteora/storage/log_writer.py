@@ -1,9 +1,9 @@
-"""The writes of a raft log to its segments.
+"""The write path of the Raft log.
 
 Invariants:
 
-- Every prefix of the writes is a valid log: a crash at any instant leaves one.
-- The watermark has the number of the last write that is known to be durable.
+- Every prefix of the writes is a valid log, so a crash at any point leaves a valid log.
+- The watermark holds the number of the last write known to be durable.
 """
 
 from collections.abc import Iterator, Sequence
@@ -20,31 +20,31 @@ from meteora.storage.segments import Segments
 from meteora.storage.watermark import Watermark
 
 BATCH_BYTES: Final = 1024 * 1024
-"""One write ends with the entry that reaches this. The event loop writes less than that itself."""
+"""Target bytes per write; the entry that reaches it is the last. The event loop issues smaller appends itself."""
 
 
 _new: Final = tuple.__new__
-"""Makes a named tuple of all its fields, in a quarter of the time that its class takes."""
+"""Builds a named tuple from all its fields, four times as fast as calling the class."""
 
 
 class LogWriter:
-    """Writes one raft log, and makes it durable."""
+    """The writer that persists one Raft log."""
 
     def __init__(
         self, segments: Segments, disk: DiskThread, file_thread: DiskThread, fsyncs: Fsyncs, watermark: Watermark
     ) -> None:
-        """`disk` does long writes, `file_thread` makes and removes files beside them."""
+        """Use `disk` for blocking writes, and `file_thread` to create and remove files in the background."""
         self._segments = segments
         self._disk = disk
         self._file_thread = file_thread
         self._fsyncs = fsyncs
         self.watermark = watermark
         self._newest_filled_for = 0
-        """The last segment that was given a successor ahead."""
+        """The last segment for which preallocation of a successor was started."""
         self._unneeded: Sequence[int] = ()
-        """Segments that the last cut has left behind."""
+        """Segments made obsolete by the last compaction or reset."""
         self._failure: BaseException | None = None
-        """Failure to change the files of the log. The next write raises it."""
+        """The error from a background file operation. All later writes raise it."""
         self._is_closed = False
 
     @property
@@ -53,26 +53,26 @@ class LogWriter:
         return self._segments.write_number
 
     def end_fsyncs(self) -> None:
-        """Wait for the fsync under way. Call it on the thread of the event loop, and `close` after it."""
+        """Wait for the AIO request in flight. Call this on the event loop's thread, before `close`."""
         self._is_closed = True
         self._fsyncs.close()
 
     def close(self) -> None:
-        """Let go of the watermark and the thread; the segments belong to the log."""
+        """Close the watermark and the file thread. The log owns the segments and closes them."""
         self._segments.stop_filling()
         self._file_thread.close()
         self.watermark.close()
 
     async def persist(self, entries: Sequence[Entry], state: HardState) -> None:
-        """Make `entries` the end of the log, and `state` its hard state; durably, with one fsync for each segment."""
+        """Persist `entries` as the log's tail and `state` as its hard state, with one fsync per segment."""
         self._refuse_after_failure()
         await self._disk.run(self._write_all, list(self._frames(entries, state)))
         self._make_ahead()
 
     def begin_persist(self, entries: Sequence[Entry], state: HardState, done: Ended) -> bool:
-        """Begin what `persist` does, for entries of one write; `done` is called at the end.
+        """Start persisting entries that fit in one write, and call `done` on completion.
 
-        Return False, and do nothing, if a segment has to be made first.
+        Return False without writing if a segment must be created first.
         """
         self._refuse_after_failure()
         before = self._segments.state
@@ -81,7 +81,7 @@ class LogWriter:
 
     def _end_persist(self, done: Ended, error: BaseException | None) -> None:
         if self._is_closed:
-            # The watermark's descriptor may be another file's.
+            # The watermark's descriptor may have been reused for another file.
             return
         if error is None:
             try:
@@ -92,7 +92,7 @@ class LogWriter:
         self._make_ahead()
 
     async def persist_base(self, base: Base, is_here: bool, state: HardState, state_directory: str | None) -> None:
-        """Make `base` the base, with `state`, durably. If `base` is in the log, the entries after it stay."""
+        """Persist a new base and hard state. If `base` is in the log (`is_here`), keep the entries after it."""
         self._refuse_after_failure()
         before = self._segments.state
         frame = before._replace(
@@ -105,16 +105,16 @@ class LogWriter:
         self._unneeded = self._segments.unneeded()
 
     def free(self) -> None:
-        """Begin to give back the disk space of what was cut off. It may have to wait until a segment is filled."""
+        """Start freeing obsolete segments in the background. This may queue behind a segment's preallocation."""
         numbers, self._unneeded = self._unneeded, ()
         if numbers:
             self._file_thread.begin(partial(self._segments.free, numbers), self._note_files)
 
     def _frames(self, entries: Sequence[Entry], state: HardState) -> Iterator[tuple[LogState, Sequence[Entry]]]:
-        """Return the writes, in order, such that each leaves a valid log, should it be the last that the disk sees.
+        """Split the entries into writes, each of which leaves a valid log if it is the last to reach the disk.
 
-        Each carries the new term, without which its entries would be from the future, and only as much of the commit
-        as it has entries for.
+        Each write carries the new term, so that no entry's term exceeds it, and caps the commit index at its last
+        entry.
         """
         before = self._segments.state
         begins_at = size_bytes = 0
@@ -135,14 +135,14 @@ class LogWriter:
         self.watermark.advance(self._segments.write_number)
 
     def _make_ahead(self) -> None:
-        """Have the next segment filled in time, once for each segment."""
+        """Start preallocating the next segment, at most once per segment."""
         number = self._segments.number_without_successor
         if number > self._newest_filled_for and not self._is_closed:
             self._newest_filled_for = number
             self._file_thread.begin(self._segments.make_ahead, self._note_files)
 
     def _note_files(self, error: BaseException | None) -> None:
-        # On a full disk, the write that needs a segment makes one, and has the error itself.
+        # Ignore a full disk: the write that needs the segment tries to create it, and reports any error.
         if error is not None and not isinstance(error, DiskFull):
             self._failure = error
 

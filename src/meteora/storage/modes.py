@@ -1,7 +1,7 @@
-"""File modes that keep other users of the host out of a data directory.
+"""File modes that keep other local users out of a data directory.
 
-Rule: directories protect the data, because RocksDB chooses the modes of its own files. A directory that exists keeps
-the rights of its group: backup programs and Kubernetes' `fsGroup` depend on them.
+Rule: directory modes protect the data, because RocksDB chooses the modes of its own files. An existing directory keeps
+its group permissions, because backup programs and Kubernetes' `fsGroup` depend on them.
 """
 
 import re
@@ -12,15 +12,15 @@ from typing import Final
 from meteora.observability.logs import get_logger
 
 _WITH_DATA: Final = re.compile(r"raft|kv(-[0-9]+)?|snapshot-(in|out)|removed-.*")
-"""Directories that releases up to 0.4.0 made in a data directory, and left open to all users."""
+"""Subdirectories that releases up to 0.4.0 created world-readable."""
 
 _log = get_logger("storage")
 
 
 def close_to_others(root: Path) -> None:
-    """Take all rights from users outside the owner and the group of a data directory. Log a warning if that fails.
+    """Remove all permissions for other users (o-rwx) from a data directory. Log a warning on failure.
 
-    The directories in it are closed too: a volume's root often belongs to another user, and so keeps its mode.
+    Its data subdirectories are restricted too, because a volume's root often has another owner and can't be changed.
     """
     _close(root)
     for path in root.glob("*"):
@@ -31,7 +31,7 @@ def close_to_others(root: Path) -> None:
 def _close(path: Path) -> None:
     try:
         mode = stat.S_IMODE(path.stat().st_mode)
-        # A sticky directory that all may write, such as /dev/shm, serves other programs too.
+        # A sticky, world-writable directory, such as /dev/shm, is shared with other programs.
         is_shared = mode & stat.S_ISVTX and mode & stat.S_IWOTH
         if mode & stat.S_IRWXO and not is_shared:
             path.chmod(mode & ~stat.S_IRWXO)

@@ -13,18 +13,18 @@ class Mutex:
         self._waiting: deque[asyncio.Future[None]] = deque()
 
     def try_take(self) -> bool:
-        """Take the mutex if it is free, and return whether it was."""
+        """Acquire the mutex without waiting, and return whether that succeeded."""
         if self._is_taken:
             return False
         self._is_taken = True
         return True
 
     def release(self) -> None:
-        """Pass the mutex to the task that has waited longest."""
+        """Release the mutex, handing it to the longest-waiting task, if any."""
         while self._waiting:
             waiter = self._waiting.popleft()
             if not waiter.done():
-                # The mutex stays taken, so a later caller cannot overtake the waiter.
+                # The mutex stays locked, so a later caller cannot overtake the waiter.
                 waiter.set_result(None)
                 return
         self._is_taken = False
@@ -38,7 +38,7 @@ class Mutex:
             await waiter
         except asyncio.CancelledError:
             if waiter.done() and not waiter.cancelled():
-                # This task got the mutex, and won't use it.
+                # This task was cancelled after it was handed the mutex.
                 self.release()
             raise
 

@@ -1,9 +1,9 @@
-"""A directory that a process reaches by its descriptor, wherever its name leads later.
+"""Access to a directory through its file descriptor, even if its path later points elsewhere.
 
-A mount, an unmount or a rename gives a name to another directory. RocksDB opens each new table by its path, so it would
-write into that directory, and delete files there. A path below `/proc/self/fd/N` always leads to the open one.
+A mount, unmount or rename can point a path at another directory. RocksDB opens each new table by path, so it would
+write and delete files in the wrong directory. A path under `/proc/self/fd/N` always refers to the open one.
 
-Rules: nothing resolves such a path, and all that uses it ends before `close`, because the number is then reused.
+Rules: never resolve such a path, and stop using it before `close`, because the descriptor number is then reused.
 """
 
 import os
@@ -21,17 +21,17 @@ class OpenDirectory:
     """One open directory."""
 
     def __init__(self, path: Path) -> None:
-        """Open the directory that `path` leads to now. Raises `OSError`."""
+        """Open the directory currently at `path`. Raises `OSError`."""
         self.name = Path(with_names(str(path)))
         """The path as the user knows it."""
         self._descriptor = os.open(path, getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY | os.O_CLOEXEC)
         self._own_path = DESCRIPTORS / str(self._descriptor)
         self.is_pinned = False
-        """Whether `path` stays with the directory. On a host without /proc, it is the name."""
+        """Whether `path` goes through the descriptor. Without /proc, it is the ordinary path."""
         with suppress(OSError):
             self.is_pinned = os.path.samestat(os.fstat(self._descriptor), self._own_path.stat())
         self.path = self._own_path if self.is_pinned else path
-        """The path for all access."""
+        """The path to use for all file access."""
         NAMES[str(self._own_path)] = str(self.name)
 
     def close(self) -> None:
@@ -41,6 +41,6 @@ class OpenDirectory:
 
 
 def nameless_file(directory: Path) -> BinaryIO:
-    """Return a new file without a name. Where the system has no such files, it has a hidden one for a moment."""
-    # The path of an open directory is a link, and `TemporaryFile` follows none at the end of a path.
+    """Return a new anonymous file. If the OS doesn't support those, the file briefly has a hidden name."""
+    # An open directory's path is a symlink, which `TemporaryFile` doesn't follow as the last path component.
     return TemporaryFile(prefix=".scratch-", dir=f"{directory}/.")

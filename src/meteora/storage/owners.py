@@ -1,7 +1,7 @@
-"""The owners of the files in a data directory.
+"""File ownership in a data directory.
 
-Rule: the files that root makes in a directory belong to the directory's owner. Operators run commands as root, and the
-service must still start afterwards.
+Rule: files created as root are chowned to the directory's owner. Operators run commands as root, and the service must
+still start afterwards.
 """
 
 import os
@@ -19,9 +19,9 @@ _log = get_logger("storage")
 
 
 def give_to_owner_of(directory: Path, paths: Iterable[Path]) -> None:
-    """If this process is root's, give root's files at and below `paths` to the owner of `directory`.
+    """Chown root-owned files at and under `paths` to the owner of `directory`, if running as root.
 
-    Log a warning if that fails. Links are never followed: the owner could point them at any file.
+    Log a warning on failure. Links are never followed, because the owner could point them at any file.
     """
     if os.geteuid() != _ROOT:
         return
@@ -44,7 +44,7 @@ def _give(name: Path | str, folder: int | None, owner: os.stat_result) -> None:
 
 
 def remedy_for_denial(error: OSError, directory: Path) -> str:
-    """Return the remedy if a file in a data directory is another user's; else an empty text."""
+    """Return advice for a permission error on a file in `directory`, or an empty string for any other error."""
     name = with_names(str(directory))
     if not isinstance(error, PermissionError) or not with_names(str(error.filename)).startswith(f"{name}/"):
         return ""
@@ -52,6 +52,6 @@ def remedy_for_denial(error: OSError, directory: Path) -> str:
 
 
 def chown_advice(directory: str) -> str:
-    """Return the sentence that tells how to give a directory's files to this user."""
+    """Return a sentence explaining how to chown a directory's files to the current user."""
     command = f"chown -R {os.geteuid()}:{os.getegid()} {shlex.quote(directory + '/')}"
     return f"If another user created it, run `{command}` as root"

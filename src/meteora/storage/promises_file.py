@@ -1,9 +1,9 @@
-"""The file `promises`, in which a node keeps the promises of its peers for its next start.
+"""The file `promises`, which preserves the peers' acknowledged terms and indexes (promises) across restarts.
 
     {"format_version": 1, "by_instance": {"INSTANCE_ID": [term, committed index, accepted index]}, "checksum": "..."}
 
-The node overwrites the file in place, and never fsyncs it. An older content is still true, and a file that can't be
-read counts as empty: the node then notices fewer old copies of directories, and nothing else.
+The node overwrites the file in place, and never fsyncs it. Older content is still valid, and an unreadable file counts
+as empty. The only consequence is that the node detects fewer stale copies of data directories.
 """
 
 import json
@@ -22,7 +22,7 @@ Numbers = tuple[int, int, int]
 
 
 def read_promises(directory: Path) -> dict[int, Numbers]:
-    """Return the promises of each peer by its instance id; none if the file is missing or damaged."""
+    """Return each peer's promises by instance id, or an empty dict if the file is missing or corrupt."""
     with suppress(OSError, ValueError, TypeError, KeyError, AttributeError):
         fields = json.loads((directory / PROMISES).read_bytes())
         if fields.pop("checksum") == checksum_of(fields) and fields["format_version"] == _FORMAT_VERSION:
@@ -31,7 +31,7 @@ def read_promises(directory: Path) -> dict[int, Numbers]:
 
 
 def create_promises(directory: Path) -> None:
-    """Make the file if it is missing: it tells this directory from one of a release up to 0.4.0. Raises `OSError`."""
+    """Create the file if missing. It shows that the directory is from a release after 0.4.0. Raises `OSError`."""
     if not (directory / PROMISES).exists():
         write_promises(directory, {})
 

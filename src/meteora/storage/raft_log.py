@@ -1,17 +1,17 @@
-"""The raft log on disk: entries, term and vote, in the segments of the directory `raft/`.
+"""The on-disk Raft log: entries, term and vote, stored in segments in the directory `raft/`.
 
-The order of everything here: write, fsync, and only then believe. The core's reads (`meteora.raft.log_reader`) come
-from memory, and memory changes only after the disk has answered.
+Every change is written, then fsynced, and only then applied in memory. The Raft core reads from memory
+(`meteora.raft.log_reader`), so it sees only durable data.
 
-- However many entries come together, they cost one fsync.
-- Nothing is read back unverified: each frame and entry by its checksum and place, the end of the log by the watermark.
-- A write or fsync that failed is never tried again: the page cache may say that all is well when it is not. From then
-  on every call to the disk raises that error.
+- A batch of entries costs one fsync per segment that it spans.
+- All reads are verified: frames and entries by checksum and position, and the end of the log by the watermark.
+- A failed write or fsync is never retried, because the retry may falsely report success. Every later disk operation
+  raises the same error.
 
-The log begins after its base, the last entry that was cut off: what came up to there is in the state machine only.
-`compact` moves the base up; `reset` puts it where an installed snapshot is. Either is one write, so a crash leaves the
-log before it or after it; and with a `reset` goes the name of the directory that holds the snapshot's state, so log and
-state change together. (`meteora.state.installation` tells the whole story.)
+The log starts after its base, the last compacted entry. Everything up to the base exists only in the state machine.
+`compact` advances the base, and `reset` moves it to an installed snapshot. Each is a single write, and so is atomic
+across crashes. A `reset` also records the snapshot's state directory, so the log and the state switch together. See
+`meteora.state.installation` for details.
 """
 
 import secrets
@@ -41,14 +41,14 @@ from meteora.storage.term_runs import TermRuns
 from meteora.storage.watermark import Watermark
 
 DEFAULT_CACHE_BYTES: Final = 32 * 1024 * 1024
-"""Entries that are applied stay in memory up to this, for followers that are a little behind."""
+"""Cache size in bytes up to which applied entries stay in memory, for followers that lag slightly."""
 
 
 class RaftLog:
     """The log and the hard state of one node. Implements `meteora.raft.log_reader.LogReader`.
 
-    Invariants, in memory and on disk alike: indexes have no gap; terms never fall along the log, nor does the last
-    exceed that of the hard state; commit is not beyond the last index; what is committed is never overwritten.
+    Invariants, both in memory and on disk: indexes are contiguous; entry terms never decrease or exceed the hard
+    state's term; the commit index never exceeds the last index; committed entries are never overwritten.
     """
 
     def __init__(self, path: Path, disk: DiskThread, segments: Segments, writer: LogWriter) -> None:
@@ -62,17 +62,17 @@ class RaftLog:
         self._cache = EntryCache(0, 0, 0)
         self._failure: StorageError | None = None
         self._directory: OpenDirectory | None = None
-        # First come, first served: a fetch gets in between two appends, and sees the log as the one before left it.
+        # The mutex is FIFO, so a fetch runs between two appends and sees the result of the first.
         self._mutex = Mutex()
 
     @classmethod
     def open(
         cls, path: Path, disk: DiskThread, applied_index: int = 0, cache_bytes: int = DEFAULT_CACHE_BYTES
     ) -> "RaftLog":
-        """Open the log in the directory `path`, made if it isn't there; blocks. Writes will be done on `disk`.
+        """Open or create the log in the directory `path`. Blocks. Later blocking I/O runs on `disk`.
 
-        The entries above `applied_index` are loaded. Raises `Corruption` if what is there can't be believed, or ends
-        below what was acknowledged or applied; `DiskFull` or `DiskFailure`.
+        Loads the entries above `applied_index`. Raises `Corruption` if the log is invalid or lacks acknowledged or
+        applied entries. May also raise `DiskFull` or `DiskFailure`.
         """
         with ExitStack() as parts:
             with disk_errors(path):
@@ -95,7 +95,7 @@ class RaftLog:
         return log
 
     def load(self, applied_index: int, cache_bytes: int) -> None:
-        """Do what `open` says, with files that are open. Nothing is changed before all was found whole."""
+        """Load the log from open files, as described in `open`. Nothing is modified until verification passes."""
         watermark = self._writer.watermark
         self._segments.load(watermark.number)
         self._load(applied_index, cache_bytes)
@@ -104,30 +104,30 @@ class RaftLog:
 
     @property
     def hard_state(self) -> HardState:
-        """Term, vote and commit as they are on disk."""
+        """The persisted term, vote and commit index."""
         return self._hard_state
 
     def first_index(self) -> int:
-        """The index of the oldest entry, or the one that would be, if the log is empty: 1 until the log is cut."""
+        """Return the index after the base, even if the log is empty. This is 1 until a compaction or reset."""
         return self._terms.base_index + 1
 
     def last_index(self) -> int:
-        """The index of the newest durable entry; first_index() - 1 in an empty log."""
+        """Return the index of the newest durable entry, or first_index() - 1 if the log is empty."""
         return self._terms.last_index
 
     def term(self, index: int) -> int:
-        """The term at `index`, from first_index() - 1 to last_index().
+        """Return the term at `index`, which may range from first_index() - 1 to last_index().
 
-        Raises `Compacted` below, `InvariantViolation` above.
+        Raises `Compacted` below that range, and `InvariantViolation` above it.
         """
         if index < self._terms.base_index:
             raise Compacted(f"the term at {index} is compacted: the log begins at {self.first_index()}")
         return self._terms.term(index)
 
     def entries(self, low: int, high: int, max_bytes: int) -> Sequence[Entry] | None:
-        """The entries low <= index < high, at most `max_bytes` of them but at least one; None if not in memory.
+        """Return the entries in [low, high), up to `max_bytes` but at least one, or None if they aren't cached.
 
-        Raises `Compacted` if low < first_index(), `InvariantViolation` if high > last_index() + 1.
+        Raises `Compacted` if low < first_index(), and `InvariantViolation` if high > last_index() + 1.
         """
         self._check_range(low, high)
         if low < self._cache.first_index and low < high:
@@ -136,24 +136,24 @@ class RaftLog:
 
     @property
     def written_bytes(self) -> int:
-        """Bytes of the disk that writes have taken since the log was opened, also those that were given back."""
+        """Disk space in bytes consumed by writes since the log was opened, including space freed since."""
         return self._segments.written_bytes
 
     def release(self, applied_index: int) -> None:
-        """Allow the entries up to `applied_index` to leave memory when the cache is full."""
+        """Allow the entries up to `applied_index` to be evicted when the cache is full."""
         self._cache.release(applied_index)
 
     def read(self, low: int, high: int, max_bytes: int) -> list[Entry]:
-        """As `fetch`, but blocks: for the replay before serving."""
+        """Read entries from disk like `fetch`, but block. Used for replay at startup."""
         self._refuse_after_failure()
         self._check_range(low, high)
         return self._read(low, high, max_bytes)
 
     async def fetch(self, low: int, high: int, max_bytes: int) -> list[Entry]:
-        """The entries low <= index < high from disk, at most `max_bytes` of them but at least one.
+        """Read the entries in [low, high) from disk, up to `max_bytes` but at least one.
 
-        The log may have been cut back since they were asked for: then those that are left, or none. Raises `Compacted`
-        as `entries` does; `Corruption` or `DiskFailure`, and then ever after.
+        If the log was truncated since the request, return the remaining entries, possibly none. Raises `Compacted` like
+        `entries`. After `Corruption` or `DiskFailure`, every later call raises the same error.
         """
         async with self._mutex:
             self._refuse_after_failure()
@@ -164,11 +164,11 @@ class RaftLog:
             return await self._disk.run(self._read, low, high, max_bytes)
 
     async def append(self, entries: Sequence[Entry], hard_state: HardState | None) -> None:
-        """Make `entries` the end of the log and `hard_state` (None: as it is) durable, together, with one fsync.
+        """Persist `entries` as the log's tail, together with `hard_state` (None leaves it unchanged).
 
-        Entries at and after the index of the first are replaced. Raises `InvariantViolation` if that would break an
-        invariant of this class; `DiskFull` or `DiskFailure`, and from then on always. Cancelled on the way, it is a
-        `DiskFailure`, too: what is on disk is not known.
+        Existing entries from the first new index onward are replaced. Raises `InvariantViolation` if that would break a
+        class invariant. `DiskFull` and `DiskFailure` are permanent. After a cancellation during the write, later calls
+        raise `DiskFailure`, because the on-disk state is unknown.
         """
         async with self._mutex:
             self._refuse_after_failure()
@@ -180,10 +180,10 @@ class RaftLog:
             self._believe(entries, state)
 
     def begin_append(self, entries: Sequence[Entry], hard_state: HardState | None, ended: Ended) -> bool:
-        """Begin what `append` does, without a task. `ended` is called when the entries are durable, or with the error.
+        """Start an append without a task. `ended` is called once the entries are durable, or with the error.
 
-        Return False, and do nothing, if nothing is new, or if the write has to wait for more than the fsync: then call
-        `append`. Else the write is under way when this returns.
+        Return True if the write is in flight. Return False without writing if nothing has changed, the log has failed,
+        or the write would wait for more than its fsync. The caller must then use `append`.
         """
         size_bytes = entries_bytes(entries)
         if self._failure is not None or size_bytes >= BATCH_BYTES or not self._mutex.try_take():
@@ -198,7 +198,7 @@ class RaftLog:
                 self._mutex.release()
         return has_begun
 
-    # These two need no `_failing_for_good`: a context manager is slow, and each write comes through here.
+    # These two methods avoid `_failing_for_good`, because a context manager is too slow for the hot path.
 
     def _begin_persist(self, entries: Sequence[Entry], state: HardState, done: Ended) -> bool:
         try:
@@ -213,7 +213,7 @@ class RaftLog:
         if error is None:
             try:
                 self._believe(entries, state)
-            except BaseException as failure:  # noqa: BLE001  whatever it is, who waits is told
+            except BaseException as failure:  # noqa: BLE001  passed to the callback
                 error = failure
         if error is not None:
             self._fail_for_good(error)
@@ -221,11 +221,10 @@ class RaftLog:
         ended(error)
 
     async def compact(self, index: int) -> None:
-        """Cut off the entries up to `index`, durably: first_index() becomes index + 1, and term(index) stays known.
+        """Durably discard the entries up to `index`. first_index() becomes index + 1; term(index) stays known.
 
-        Nothing happens if that much is cut off already. They must be released, and the caller knows that the state that
-        they led to is durable: nothing brings them back. Raises `InvariantViolation` if they are not released;
-        otherwise as `append`.
+        Does nothing if they are already compacted. This is irreversible, so the caller must ensure that the state they
+        produced is durable. Raises `InvariantViolation` if they are not released. Other errors are as for `append`.
         """
         async with self._mutex:
             self._refuse_after_failure()
@@ -241,11 +240,11 @@ class RaftLog:
         self._writer.free()
 
     async def reset(self, index: int, term: int, hard_state: HardState | None, state_directory: str) -> None:
-        """Begin anew after (index, term), where the state in `state_directory` is; durably, and all at once.
+        """Atomically and durably restart the log after (index, term), the snapshot in `state_directory`.
 
-        A log that has an entry of `term` at `index` keeps what follows it; any other is emptied. `hard_state` (None: as
-        it is) comes with it, and commit is at least `index` from now on. Raises `InvariantViolation` if something
-        committed would be lost; otherwise as `append`.
+        If the log has an entry with `term` at `index`, later entries are kept. Otherwise the log is emptied. The same
+        write stores the term and vote of `hard_state`, if given, and raises the commit index to at least `index`.
+        Raises `InvariantViolation` if committed entries would be lost. Other errors are as for `append`.
         """
         async with self._mutex:
             self._refuse_after_failure()
@@ -266,7 +265,7 @@ class RaftLog:
 
     @contextmanager
     def _failing_for_good(self) -> Iterator[None]:
-        """Let the log fail for good after any error on the way to the disk, a cancellation among them."""
+        """Mark the log as permanently failed if the enclosed write raises or is cancelled."""
         try:
             yield
         except BaseException as error:
@@ -277,7 +276,7 @@ class RaftLog:
         self._failure = error if isinstance(error, StorageError) else _abandoned(self._path, error)
 
     def close(self) -> None:
-        """Close the files, once what was begun has ended; blocks. Call it on the thread of the event loop."""
+        """Wait for operations in flight, then close the files. Blocks. Call this on the event loop's thread."""
         self._writer.end_fsyncs()
         self._disk.call(self._close)
 
@@ -288,7 +287,7 @@ class RaftLog:
             self._directory.close()
             self._directory = None
 
-    # Before the disk: what may be asked.
+    # Precondition checks.
 
     def _refuse_after_failure(self) -> None:
         if self._failure is not None:
@@ -303,7 +302,7 @@ class RaftLog:
         )
 
     def _checked(self, entries: Sequence[Entry], state: HardState) -> HardState:
-        """The state to write with these entries; raises `InvariantViolation` unless both may be written."""
+        """Validate an append, and return the hard state to write with it. Raises `InvariantViolation`."""
         old = self._hard_state
         last_index = self._terms.last_index
         ensure(state.term >= old.term, "the term decreases from {} to {}", old.term, state.term)
@@ -321,7 +320,7 @@ class RaftLog:
             ensure(first > committed, "entry {} can't be replaced: {} is committed", first, committed)
             self._ensure_a_run(entries, self._terms.term(first - 1), state.term)
             last_index = entries[-1].index
-        # The core may learn of a commit before the entries are here; on disk the one never goes ahead of the other.
+        # The core may learn of a commit before the entries are stored. On disk, commit never exceeds the last index.
         commit = max(old.commit, min(state.commit, last_index))
         return state if commit == state.commit else HardState(state.term, state.vote, commit)
 
@@ -342,7 +341,7 @@ class RaftLog:
             ensure(is_of_term, "entry {}@{} must have a term between {} and {}", index, entry.term, term, newest_term)
             term = entry.term
 
-    # From the disk.
+    # Disk reads.
 
     def _read(self, low: int, high: int, max_bytes: int) -> list[Entry]:
         taken: list[Entry] = []
@@ -359,7 +358,7 @@ class RaftLog:
         return taken
 
     def _scan(self, low: int, high: int) -> Iterator[Entry]:
-        """The verified entries low <= index < high. Raises `Corruption` if one is missing or not what it should be."""
+        """Yield the verified entries in [low, high). Raises `Corruption` if one is missing or invalid."""
         index = low
         try:
             for found, encoded in self._segments.read(low, high):
@@ -385,7 +384,7 @@ class RaftLog:
     def _corrupt(self, what: str) -> Corruption:
         return Corruption(f"{self._path}: {what}. {CORRUPTION_ADVICE}")
 
-    # After the disk has answered.
+    # In-memory updates after a durable write.
 
     def _believe(self, entries: Sequence[Entry], state: HardState) -> None:
         self._hard_state = state
@@ -397,7 +396,7 @@ class RaftLog:
             self._terms.append(entry.term)
             self._cache.append(entry)
 
-    # At the opening.
+    # Loading.
 
     def _load(self, applied_index: int, cache_bytes: int) -> None:
         last_index, self._hard_state, base, _ = self._segments.state
@@ -433,7 +432,7 @@ class RaftLog:
 
 
 def read_state_directory(path: Path) -> str | None:
-    """Return which directory holds the state that the log in `path` continues; None: the first one.
+    """Return the name of the state directory recorded in the log at `path`, or None for the initial `kv`.
 
     Blocks, and changes nothing. Raises `Corruption`, `DiskFull` or `DiskFailure`.
     """
@@ -446,7 +445,7 @@ def read_state_directory(path: Path) -> str | None:
 
 
 def _runs_after(base: Base, runs: Sequence[tuple[int, int]]) -> Sequence[tuple[int, int]]:
-    """The terms of the entries after the base, each with its first index. That of the base itself is left out."""
+    """Return (term, first index) for each term after the base, excluding the base's own term."""
     first_index = base.index + 1
     begun_before = [term for term, index in runs if index <= first_index]
     later = [run for run in runs if run[1] > first_index]

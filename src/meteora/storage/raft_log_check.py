@@ -1,7 +1,7 @@
-"""Checks the raft log of a stopped node: every frame and entry by itself, and how they fit together.
+"""Verification of a stopped node's Raft log: every frame and entry, and their consistency.
 
-Goes on after what is wrong, and writes nothing. After a damaged frame the others in its segment can't be told from
-older ones; the next segment says by itself what it continues from.
+The check continues after errors, and writes nothing. After a corrupt frame, the rest of the segment is
+indistinguishable from stale data. The check resumes at the next segment, whose header identifies the preceding frame.
 """
 
 from pathlib import Path
@@ -18,7 +18,7 @@ from meteora.storage.segment_files import SegmentFolder, has_segments
 
 
 def check_raft_log(path: Path, tell: Tell) -> FoundLog:
-    """Tell what is wrong with the log in the directory `path`; return what it holds."""
+    """Report any problems in the log in the directory `path`, and return its readable content."""
     if is_database(path):
         return check_earlier_log(path, tell)
     found = FoundLog()
@@ -38,7 +38,7 @@ class _Check:
         self._tell = tell
         self._found = found
         self._link: Link | None = None
-        """The link that the next segment must continue from; None before the first."""
+        """The link expected in the next segment's header, or None at the start and after a gap."""
         self._last_index = 0
         """Index of the last entry that was read."""
 
@@ -49,7 +49,7 @@ class _Check:
         numbers = self._folder.numbers()
         for number in numbers:
             if number - 1 not in numbers:
-                # A crash while old segments were removed may have left some of those.
+                # A crash during the removal of old segments may have left some behind.
                 self._link = None
             try:
                 self._check_segment(number)
@@ -69,7 +69,7 @@ class _Check:
             file.close()
         before = decode_header(number, data)
         if before is None:
-            # It was made ahead. If it was not, the watermark or the next segment tells.
+            # Assume a preallocated segment. Otherwise, the watermark or the next segment reveals the loss.
             return
         if self._link not in (None, before):
             assert self._link is not None
@@ -98,7 +98,7 @@ class _Check:
         self._found.state = frame.state
 
     def _check_entries(self, state: LogState) -> None:
-        """All entries after the base are there, and nothing in the state contradicts them."""
+        """Check that all entries after the base are present and consistent with `state`."""
         last_index, hard_state, base, _ = state
         terms = self._found.terms
         for index in [index for index in terms if not base.index < index <= last_index]:

@@ -1,25 +1,24 @@
-"""RocksDB as the rest of Meteora sees it: bytes in, bytes out, and every failure one of `meteora.errors`.
+"""The RocksDB wrapper: keys and values are bytes, and storage failures are raised as `meteora.errors` types.
 
-Rule: nothing else imports rocksdict, because rocksdict has edges that give wrong answers without an error. This module
-knows them, and a test for each (tests/unit/storage/test_rocks.py) tells when a new version changes one:
+Rule: no other module imports rocksdict, because it has pitfalls that silently produce wrong results. This module works
+around them, and a test for each (tests/unit/storage/test_rocks.py) detects changes in new versions:
 
-- the bounds of an iterator are borrowed, not copied, and the lower one sets the upper: a `_Cursor` keeps its upper
-  bound alive, and has no lower one; a `View` relies on this to move the bound;
-- its own iterators end at a corrupt block as if there were no more: `Scan` asks for the status before it believes in
-  an end;
-- the iterators of its snapshots show later writes: a `View` has ordinary ones, made before any later write;
-- a database with a live iterator does not close, and says nothing: `Rocks` ends its scans first;
-- opening again takes the options of the default column family from disk, not the ones given (and an 8 MiB cache with
-  them): they are given by the column family's name;
-- a table is written, and at its end fsynced, with the GIL held: `TableWriter` lets it be written to memory;
-- a certain flipped bit makes opening hang: `meteora.storage.endless_records` looks for it first;
-- it opens each file by its path, so a mount over its directory would get the next tables: `Rocks` gives it the path of
-  an open directory;
-- every failure is a plain `Exception` with a text: `_classified` reads it, once.
+- Iterator bounds are borrowed, not copied, and setting the lower bound sets the upper one. A `_Cursor` keeps its upper
+  bound alive and has no lower bound. A `View` relies on the borrowing to move the bound.
+- Iterators stop at a corrupt block as if the data ended there. `Scan` checks the status at the end.
+- Snapshot iterators see later writes. A `View` uses ordinary iterators, created before any later write.
+- A database with a live iterator silently stays open. `Rocks` closes its scans first.
+- Reopening loads the default column family's options from disk (with an 8 MiB cache), ignoring the given ones. The
+  options are therefore passed by column family name.
+- A table is written and fsynced with the GIL held. `TableWriter` writes it to memory instead.
+- A certain bit flip makes opening hang. `meteora.storage.endless_records` checks for it first.
+- Files are opened by path, so new tables would land in a volume mounted over the directory. `Rocks` passes the path of
+  an `OpenDirectory`.
+- Every failure is a plain `Exception`. `_classified` converts it based on its message.
 
-`Rocks.write`, `get`, `ingest`, the opening and all of `TableWriter` hold the GIL while RocksDB works; `flush`,
-`merge`, `close`, `get_many` and `View.get_fixed` release it. Opening and `ingest` wait for a few fsyncs of little data,
-some 10 ms. Any thread may call anything, but `close` wants to be alone, and a `Scan` belongs to one thread.
+Opening, `Rocks.write`, `get`, `ingest` and all of `TableWriter` hold the GIL while RocksDB works. `flush`, `merge`,
+`close`, `get_many` and `View.get_fixed` release it. Opening and `ingest` wait for a few small fsyncs, about 10 ms.
+`Rocks` is thread-safe, except that `close` must not run concurrently with other calls. A `Scan` belongs to one thread.
 """
 
 from __future__ import annotations
@@ -69,65 +68,69 @@ _T = TypeVar("_T")
 MEBIBYTE: Final = 1024 * 1024
 
 INFO_LOGS_KEPT: Final = 4
-"""RocksDB's own text logs: one an opening, and one whenever the last is full. With its default of 1,000 a listing of a
-data directory is unreadable."""
+"""Number of RocksDB info logs to keep. RocksDB starts a new one on each open and whenever one is full. The default of
+1,000 clutters the data directory.
+"""
 
 INFO_LOG_BYTES: Final = 4 * MEBIBYTE
-"""A text log is full at this size. By default one grows as long as the node runs."""
+"""Size in bytes at which an info log is rotated. By default it grows for as long as the node runs."""
 
 BACKGROUND_SYNC_BYTES: Final = MEBIBYTE
-"""Flushes and compactions hand the kernel this much at a time: the log's fsync must not wait behind one large write."""
+"""Bytes that flushes and compactions write back at a time. The log's fsync must not wait behind one large write."""
 
 TABLE_BYTES: Final = 64 * MEBIBYTE
 MERGE_BYTES: Final = 3 * TABLE_BYTES
-"""Bytes that one merge below level 0 writes before it frees any. RocksDB's default of 1.6 GiB is too much for a nearly
-full disk."""
+"""Bytes that one compaction below level 0 may write before it frees any. RocksDB's default of 1.6 GiB is too much for a
+nearly full disk.
+"""
 
 MAX_UNMERGED_TABLES: Final = 12
-"""Tables of level 0 at which merges must go on. RocksDB delays writes at 20, and stops them at 36."""
+"""Number of level-0 tables at which compactions must resume. RocksDB delays writes at 20, and stops them at 36."""
 
 MAX_SKIPPED: Final = 100
-"""Deleted pairs in a row that `Rocks.few` passes."""
+"""Maximum number of consecutive deleted pairs that `Rocks.few` skips."""
 
 MAX_SCANS_OF_VIEW: Final = 6
-"""Scans of one view that may be open at a time. Reads need up to three; a view makes an iterator for each at once."""
+"""Maximum concurrent scans per view. Reads need up to three. A view creates an iterator for each up front."""
 
 LIMIT_BYTES: Final = 4_096
-"""The length of the bounds of a view's iterators. A scan passes the deleted keys behind its range that share so many
-bytes with its end. No key may begin with so many bytes 0xff."""
+"""Length in bytes of a view's iterator bounds. A scan also steps over deleted keys beyond its range if they share a
+prefix of this length with its end. No key may start with this many 0xff bytes.
+"""
 
 COUNTED_IN_STEP: Final = 256
-"""Pairs that `View.count` passes in one go: some 0.1 ms."""
+"""Pairs that `View.count` counts per step, which takes about 0.1 ms."""
 
 SCAN_SECONDS: Final = 0.0005
 PAIR_SECONDS: Final = 5e-6
 BYTE_SECONDS: Final = 5e-9
-"""CPU time that a scan may take: to begin, for each pair, and for each byte of a pair that is read singly. The rest
-counts as lost to deleted pairs, because rocksdict does not report how many an iterator has passed."""
+"""Expected CPU seconds for a scan: to start, per pair, and per byte of an individually read pair. Any excess is
+attributed to deleted pairs, because rocksdict does not report how many an iterator has skipped.
+"""
 
 TIMED_PAIRS: Final = 8
-"""Singly read pairs whose time a scan measures. The clock costs more than such a pair."""
+"""Number of individually read pairs that a scan times. Reading the clock costs more than reading a pair."""
 
 CORRUPTION_ADVICE: Final = (
     "The files are kept as they are. Remove this node from the cluster, and let it rejoin with an empty directory; "
     "if it is the only one, restore a backup. A copy of this directory is safe only if it was made after the node "
     f"last ran: an older copy lacks the node's later votes and acknowledged writes. {SALVAGE_ADVICE}."
 )
-"""The way out, for every message about stored bytes that can't be believed."""
+"""Recovery advice appended to corruption errors."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Profile:
-    """How one database is set up."""
+    """The settings of one database."""
 
     write_ahead_log: bool
-    """False: what is not flushed is gone after a crash. Another log must be able to bring it back."""
+    """Whether to use RocksDB's write-ahead log. Without it, a crash loses unflushed data unless another log has it."""
     memtable_bytes: int
     memtable_count: int
-    """Writes stop when this many are full and not yet flushed."""
+    """Maximum number of memtables. Writes stall when all are full and unflushed."""
     block_cache_bytes: int
     bloom_bits_per_key: int
-    """0: no filter."""
+    """Bloom filter bits per key, or 0 for no filter."""
     compressed: bool
 
 
@@ -138,7 +141,7 @@ RAFT_LOG: Final = Profile(
     # Entries are read in long runs, and the recent ones are in memory anyway.
     block_cache_bytes=8 * MEBIBYTE,
     bloom_bits_per_key=0,
-    # The CPU of the fsync path is worth more than the space of a log that gets cut.
+    # CPU time on the fsync path matters more than the size of a log that gets compacted.
     compressed=False,
 )
 
@@ -153,21 +156,21 @@ KEY_VALUE: Final = Profile(
 
 
 class Table(NamedTuple):
-    """A file of pairs, sorted by key, that is part of a database."""
+    """An SST file: a sorted file of key-value pairs in a database."""
 
     level: int
-    """A table's entries hide those of tables with higher numbers for the same key. 0: tables that may overlap."""
+    """The LSM level. Entries shadow the same key at higher-numbered levels. Level-0 tables may overlap."""
     size_bytes: int
     first_key: bytes
     last_key: bytes
     deletions: int
-    """Of keys that lower levels may still have."""
+    """Number of tombstones, for keys that may still exist at deeper levels."""
 
 
 class WriteBatch:
-    """Changes that are written all or none, in the order in which they were added.
+    """A batch of changes that are written atomically, in the order they were added.
 
-    Good for one `Rocks.write`, which consumes it.
+    `Rocks.write` consumes the batch, so it can be written only once.
     """
 
     __slots__ = ("_raw", "delete", "delete_range", "put")
@@ -180,7 +183,7 @@ class WriteBatch:
     """delete_range(lower, upper): every key from lower up to, not including, upper."""
 
     def __init__(self) -> None:
-        # The raw methods themselves: a method of ours around each costs a sixth of a put.
+        # Bind the raw methods directly: a wrapper would add a sixth to the cost of a put.
         raw = RawWriteBatch(raw_mode=True)
         self._raw: RawWriteBatch | None = raw
         self.put = raw.put
@@ -188,11 +191,11 @@ class WriteBatch:
         self.delete_range = raw.delete_range
 
     def size_bytes(self) -> int:
-        """The length of what would be written. Raises `InvariantViolation` once it was."""
+        """Return the batch's size. Raises `InvariantViolation` if it was already written."""
         return self._unwritten().size_in_bytes()
 
     def consume(self) -> RawWriteBatch:
-        """The raw batch, once. Raises `InvariantViolation` the second time."""
+        """Return the raw batch. Raises `InvariantViolation` on a second call."""
         raw = self._unwritten()
         self._raw = None
         return raw
@@ -204,7 +207,10 @@ class WriteBatch:
 
 
 class _Cursor(NamedTuple):
-    """An iterator. Without a bound, its last step in a range passes all deleted keys that follow, with the GIL held."""
+    """An iterator and its upper bound.
+
+    Without a bound, the last step in a range would skip over all following deleted keys with the GIL held.
+    """
 
     iterator: RdictIter
     bound: bytes | None
@@ -212,7 +218,7 @@ class _Cursor(NamedTuple):
 
 def _cursor(database: Rdict, bound: bytes | None, *, fills_cache: bool, max_skipped: int = 0) -> _Cursor:
     options = ReadOptions()
-    # Its stub has no argument.
+    # The type stub omits the argument.
     options.fill_cache(fills_cache)  # type: ignore[call-arg]
     options.set_max_skippable_internal_keys(max_skipped)
     if bound is not None:
@@ -221,7 +227,7 @@ def _cursor(database: Rdict, bound: bytes | None, *, fills_cache: bool, max_skip
 
 
 def _limit(upper: bytes) -> bytes:
-    """Return the first key of `LIMIT_BYTES` that is not below `upper`, or the last one."""
+    """Return the smallest key of length `LIMIT_BYTES` that is >= `upper`, or the largest if there is none."""
     if len(upper) <= LIMIT_BYTES:
         return upper.ljust(LIMIT_BYTES, b"\x00")
     return min(int.from_bytes(upper[:LIMIT_BYTES]) + 1, (1 << 8 * LIMIT_BYTES) - 1).to_bytes(LIMIT_BYTES)
@@ -236,9 +242,9 @@ _LimitPointer: Final = ctypes.POINTER(ctypes.c_char * LIMIT_BYTES)
 
 
 class Scan(Iterator[tuple[bytes, bytes]]):
-    """The (key, value) pairs with lower <= key < upper, ascending, or descending if `backwards`.
+    """An iterator over the (key, value) pairs with lower <= key < upper, descending if `backwards`.
 
-    Sees the database as it was when the scan was made. Ends only where the data ends: anything unreadable raises.
+    It sees the database as of its cursor's creation. Unreadable data raises an error instead of ending the scan early.
     """
 
     __slots__ = (
@@ -255,7 +261,7 @@ class Scan(Iterator[tuple[bytes, bytes]]):
 
     def __init__(self, rocks: Rocks, cursor: _Cursor, lower: bytes, upper: bytes, backwards: bool) -> None:
         self.release: Callable[[_Cursor], None] | None = None
-        """Gets the cursor at the end."""
+        """Callback that receives the cursor when the scan closes."""
         self._rocks = rocks
         self._lost_seconds = -SCAN_SECONDS
         self._timed_pairs = 0
@@ -269,8 +275,8 @@ class Scan(Iterator[tuple[bytes, bytes]]):
         else:
             iterator.seek(lower)
         self._lost_seconds += thread_time() - began_at
-        # These run no Python code. Each key begins with its move, because there may be many deleted pairs behind the
-        # last one that the caller wants. An iterator without a key must not move: it would crash.
+        # These iterators run no Python code. The cursor advances only when the next key is requested, because many
+        # deleted pairs may follow the last one that the caller wants. Advancing an invalid iterator would crash.
         moves = chain([None], iter(iterator.prev if backwards else iterator.next, False))
         keys: Iterator[bytes] = map(itemgetter(1), zip(moves, iter(iterator.key, None), strict=False))
         if backwards:
@@ -300,7 +306,7 @@ class Scan(Iterator[tuple[bytes, bytes]]):
         return pairs
 
     def skip(self, count: int) -> int:
-        """Pass the next pairs, at most `count`, and return their number."""
+        """Skip up to `count` pairs, and return the number skipped."""
         passed = len(self._take(self._keys, count))
         if passed < count:
             self._end()
@@ -313,7 +319,7 @@ class Scan(Iterator[tuple[bytes, bytes]]):
         return taken
 
     def _end(self) -> None:
-        """Raise unless the data ends here."""
+        """Close the scan, and raise if it stopped before the end of the data."""
         if self._exhausted:
             return
         if self._cursor is None:
@@ -327,7 +333,7 @@ class Scan(Iterator[tuple[bytes, bytes]]):
         self._exhausted = True
 
     def close(self) -> None:
-        """Let go of the database. Going on with a scan that was closed before its end raises `InvariantViolation`."""
+        """Release the cursor. Reading from a scan that was closed early raises `InvariantViolation`."""
         if self._cursor is not None and self._lost_seconds > 0:
             self._rocks.lost_seconds += self._lost_seconds
         if self._cursor is not None and self.release is not None:
@@ -340,10 +346,10 @@ class Scan(Iterator[tuple[bytes, bytes]]):
 
 
 class View:
-    """A database as it was when the view was made, for as many reads as belong together. For one thread.
+    """A consistent point-in-time view of a database, for a group of related reads. Not thread-safe.
 
-    An iterator gets its instant, and the length of its bound, when it is made. So a view makes all of them at once, and
-    a scan moves the bound of one to the end of its range, or just behind that.
+    An iterator's snapshot and the length of its bound are fixed at creation. The view therefore creates all its
+    iterators up front. Each scan takes one and moves its bound to the end of the range, or just past it.
     """
 
     __slots__ = ("__weakref__", "_database", "_rocks", "_scans", "_snapshot", "_spare")
@@ -364,7 +370,7 @@ class View:
                 return
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of `key`, None if there is none."""
+        """Return the value of `key`, or None if it doesn't exist."""
         try:
             value: bytes = self._open()[key]
         except Exception as error:
@@ -375,7 +381,7 @@ class View:
         return value
 
     def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:
-        """Return the values of keys that the view has, and that no write changes. Other threads run meanwhile."""
+        """Return the values of keys that exist in the view and are never overwritten. Releases the GIL."""
         self._open()
         try:
             values: list[bytes | None] = self._database.get([*keys]) or []
@@ -384,7 +390,7 @@ class View:
         return [self.get(key) if value is None else value for key, value in zip(keys, values, strict=True)]
 
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Scan:
-        """As `Rocks.scan`. Raises `InvariantViolation` if `MAX_SCANS_OF_VIEW` are open already."""
+        """Scan the view like `Rocks.scan`. Raises `InvariantViolation` if `MAX_SCANS_OF_VIEW` are already open."""
         self._open()
         ensure(bool(self._spare), "more than {} scans of a view at a time", MAX_SCANS_OF_VIEW)
         cursor = self._spare.pop()
@@ -403,8 +409,8 @@ class View:
         return self.scan(lower, upper).page(count)
 
     def count(self, lower: bytes, upper: bytes, step: Callable[[], None] = lambda: None) -> int:
-        """Return how many pairs there are with lower <= key < upper. Calls `step` after each `COUNTED_IN_STEP`."""
-        # Up to an iterator's own bound no key has to be compared, which saves a fifth of the time.
+        """Count the pairs with lower <= key < upper, calling `step` after every `COUNTED_IN_STEP` pairs."""
+        # Scanning to the iterator's own bound avoids key comparisons, which saves a fifth of the time.
         limit = upper.ljust(LIMIT_BYTES, b"\x00")
         return self._count(lower, limit, step) - self._count(upper, limit, step) if lower < upper else 0
 
@@ -416,7 +422,7 @@ class View:
         return count + passed
 
     def close(self) -> None:
-        """Let go of the database, and end the scans. Reading on raises `InvariantViolation`."""
+        """Close the scans and release the snapshot. Further reads raise `InvariantViolation`."""
         for scan in list(self._scans):
             scan.close()
         self._spare.clear()
@@ -429,15 +435,15 @@ class View:
 
 
 class TableWriter:
-    """Writes one table, a file of pairs that `Rocks.ingest` takes in whole.
+    """A builder of one SST file for `Rocks.ingest`.
 
-    To memory, where Python can make files there (on Linux with /proc, but for conda-forge's builds), because RocksDB
-    holds the GIL while it writes and fsyncs it; elsewhere to a file beside `path`, that is gone in the end. `contents`
-    then has what is to become the file `path`.
+    RocksDB holds the GIL while it writes and fsyncs the file, so the table is built in a memfd where possible (Linux
+    with /proc, except for conda-forge's Python builds). Otherwise it is built in a temporary file next to `path`. The
+    caller then writes the output of `contents` to `path`.
     """
 
     def __init__(self, path: Path, profile: Profile) -> None:
-        """Begin a table for databases of this profile. Raises `DiskFull` or `DiskFailure`."""
+        """Start a table for databases with this profile. Raises `DiskFull` or `DiskFailure`."""
         self._path = path
         self._scratch: Path | None = None
         if sys.platform == "linux" and hasattr(os, "memfd_create") and DESCRIPTORS.is_dir():
@@ -456,18 +462,18 @@ class TableWriter:
         self._set = self._raw.__setitem__
 
     def put(self, key: bytes, value: bytes) -> None:
-        """Add a pair; its key must be above the one before. Raises `DiskFull` or `DiskFailure`."""
+        """Add a pair. Keys must be strictly ascending. Raises `DiskFull` or `DiskFailure`."""
         try:
             self._set(key, value)
         except Exception as error:
             raise _classified(error, self._path) from error
 
     def size_bytes(self) -> int:
-        """How long the file is so far, within some kilobytes."""
+        """Return the file's size so far, accurate to a few kilobytes."""
         return self._raw.file_size()
 
     def contents(self) -> Iterator[bytes]:
-        """Finish the table, which has a pair at least; its file, in pieces. Other threads run while one is read."""
+        """Finish the table, which must not be empty, and yield the file in chunks. Each read releases the GIL."""
         try:
             self._raw.finish()
         except Exception as error:
@@ -478,7 +484,7 @@ class TableWriter:
             offset += len(piece)
 
     def close(self) -> None:
-        """Give the memory back."""
+        """Free the memfd or temporary file."""
         os.close(self._descriptor)
         if self._scratch is not None:
             self._scratch.unlink(missing_ok=True)
@@ -488,10 +494,10 @@ class Rocks:
     """One open database."""
 
     def __init__(self, path: Path, profile: Profile, *, read_only: bool = False) -> None:
-        """Open the database at `path`, created if it isn't there.
+        """Open or create the database at `path`.
 
-        With `read_only` it must be there, and stays as it is, whereas opening it cuts its write-ahead log at the first
-        record that can't be read. Raises `Corruption`, `DiskFull` or `DiskFailure`.
+        With `read_only`, the database must exist and its data is not modified. A normal open truncates the write-ahead
+        log at the first unreadable record. Raises `Corruption`, `DiskFull` or `DiskFailure`.
         """
         self.path = path
         self._readers: WeakSet[Scan | View] = WeakSet()
@@ -505,16 +511,16 @@ class Rocks:
             self._directory.close()
             raise
         write_options = WriteOptions()
-        # Its stub says that this is a method.
+        # The type stub wrongly declares this as a method.
         write_options.disable_wal = not profile.write_ahead_log  # type: ignore[method-assign, assignment]
         self._database.set_write_options(write_options)
         self._open = True
         self.lost_seconds = 0.0
-        """Estimated CPU time that ended scans have spent on deleted pairs. The owner resets it."""
+        """Estimated CPU seconds that finished scans have spent skipping deleted pairs. The owner resets it."""
         self._are_merges_suspended = False
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of `key`, None if there is none."""
+        """Return the value of `key`, or None if it doesn't exist."""
         try:
             value: bytes | None = self._database.get(key)
         except Exception as error:
@@ -522,7 +528,7 @@ class Rocks:
         return value
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """The values of `keys`, in their order, all of one instant. Other threads run meanwhile."""
+        """Return the values of `keys`, in order, from one consistent snapshot. Releases the GIL."""
         try:
             values: list[bytes | None] | None = self._database.get(list(keys))
         except Exception as error:
@@ -530,7 +536,7 @@ class Rocks:
         return values or []
 
     def write(self, batch: WriteBatch) -> None:
-        """Write a batch, all or none. It survives a crash of the machine only after `flush`."""
+        """Write a batch atomically. It is guaranteed to survive a machine crash only after `flush`."""
         raw = batch.consume()
         try:
             self._database.write(raw)
@@ -538,17 +544,17 @@ class Rocks:
             raise _classified(error, self.path) from error
 
     def flush(self) -> None:
-        """Return once everything written so far is in table files, fsynced. Other threads run meanwhile."""
+        """Flush all writes so far to table files, and wait until they are fsynced. Releases the GIL."""
         try:
             self._database.flush(True)
         except Exception as error:
             raise _classified(error, self.path) from error
 
     def ingest(self, table: Path) -> None:
-        """Take in a table that `TableWriter` made, none of whose keys is here yet; durable when this returns.
+        """Durably ingest a table built by `TableWriter`. None of its keys may already be in the database.
 
-        The file is taken over and not copied, if it is on the same file system: it must not be written to any more.
-        Raises `Corruption` if it is no table, `DiskFull` or `DiskFailure`.
+        On the same file system, the file is moved rather than copied, so it must not be modified afterwards.
+        Raises `Corruption` if it is not a valid table, `DiskFull` or `DiskFailure`.
         """
         options = IngestExternalFileOptions()
         options.set_move_files(True)
@@ -558,9 +564,9 @@ class Rocks:
             raise _classified(error, table) from error
 
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False, fills_cache: bool = True) -> Scan:
-        """The pairs with lower <= key < upper, ascending or `backwards`.
+        """Return a scan of the pairs with lower <= key < upper, descending if `backwards`.
 
-        A long one should not fill the cache: what others read is worth more there.
+        Large scans should pass `fills_cache=False` to avoid evicting more useful blocks.
         """
         try:
             cursor = _cursor(self._database, None if backwards else upper, fills_cache=fills_cache)
@@ -571,9 +577,9 @@ class Rocks:
         return scan
 
     def few(self, lower: bytes, upper: bytes, limit: int) -> list[tuple[bytes, bytes]] | None:
-        """Return the pairs with lower <= key < upper; None if there are more than `limit`.
+        """Return the pairs with lower <= key < upper, or None if there are more than `limit`.
 
-        Also None if much was deleted there: so the call is quick.
+        To stay fast, also return None after more than `MAX_SKIPPED` consecutive deleted pairs.
         """
         # A `Scan` would take longer to set up than a few pairs take to read.
         pairs: list[tuple[bytes, bytes]] = []
@@ -587,7 +593,7 @@ class Rocks:
                     iterator.next()
                 iterator.status()
             finally:
-                del iterator  # An error's traceback would keep the database open beyond its descriptor.
+                del iterator  # A traceback would otherwise keep the database open after its directory is closed.
         except Exception as error:
             if str(error).startswith("Result incomplete"):
                 return None
@@ -597,9 +603,9 @@ class Rocks:
         return pairs if len(pairs) <= limit else None
 
     def view(self, *, fills_cache: bool = True) -> View:
-        """All records as they are now. It keeps RocksDB from removing what it merges: close it soon.
+        """Return a view of the current data. Close it promptly: it keeps compactions from freeing space.
 
-        What a long one reads should not fill the cache, as in `scan`.
+        Pass `fills_cache=False` for large reads, as with `scan`.
         """
         try:
             view = View(self, self._database, fills_cache=fills_cache)
@@ -609,10 +615,10 @@ class Rocks:
         return view
 
     def merge(self, lower: bytes, upper: bytes) -> None:
-        """Merge the tables with keys from lower up to upper into one level, so that what was deleted takes no room.
+        """Compact the tables with keys from `lower` to `upper` into one level, to reclaim deleted data's space.
 
-        Beside what RocksDB merges by itself. It can't be called off, and may take some seconds; other threads run
-        meanwhile. The records that an open view needs go once it is closed.
+        This runs alongside RocksDB's automatic compactions. It can't be cancelled, may take several seconds, and
+        releases the GIL. Records needed by an open view are removed after the view closes.
         """
         options = CompactOptions()
         options.set_exclusive_manual_compaction(False)
@@ -620,8 +626,9 @@ class Rocks:
             self._database.compact_range(lower, upper, options)
         except Exception as error:
             raise _classified(error, self.path) from error
-        # RocksDB merges such a table again when any view closes, unless the table has the last write. An empty range
-        # counts as a write. The view is for the case that the others have closed during the merge.
+        # When a view closes, RocksDB recompacts tables that kept records for views, unless they hold the latest write.
+        # Deleting an empty range counts as a newer write. The extra view triggers this if all other views closed during
+        # the compaction.
         if not self.write_delay_seconds(1):
             batch = WriteBatch()
             batch.delete_range(lower, lower)
@@ -629,10 +636,10 @@ class Rocks:
         self.view().close()
 
     def suspend_merges(self) -> None:
-        """Begin no merge until `resume_merges`, unless writes would soon stall. Call this again before each write.
+        """Suspend compactions until `resume_merges`, unless writes would soon stall. Call this before each write.
 
-        It takes the thread for merges away, from all databases of the process. RocksDB's option for this would be
-        stored, with fsyncs under the GIL, and would also lift the limit on unmerged tables.
+        This removes the compaction thread, which all databases in the process share. RocksDB's option for this would be
+        persisted, with fsyncs under the GIL, and would also lift the limit on level-0 tables.
         """
         unmerged = self.property_value("num-files-at-level0") or 0
         if unmerged >= MAX_UNMERGED_TABLES or self.write_delay_seconds(1):
@@ -642,40 +649,40 @@ class Rocks:
             Env().set_low_priority_background_threads(0)
 
     def resume_merges(self) -> None:
-        """Let merges go on. This needs no disk, and can't fail."""
+        """Resume compactions. This does no disk I/O, and can't fail."""
         if self._are_merges_suspended:
             self._are_merges_suspended = False
             Env().set_low_priority_background_threads(1)
 
     def stored_bytes(self) -> int:
-        """Return the bytes of the tables on disk, and of unflushed data in memory. Quick."""
+        """Return the total size of the live tables and the memtables. This call is cheap."""
         return sum(self.property_value(name) or 0 for name in ("live-sst-files-size", "cur-size-all-mem-tables"))
 
     def tables(self) -> list[Table]:
-        """All tables."""
+        """Return all live tables."""
         return [
             Table(table["level"], table["size"], table["start_key"], table["end_key"], table["num_deletions"])
             for table in self._database.live_files()
         ]
 
     def table_bounds(self) -> list[bytes]:
-        """The first and last keys of all tables, ascending: where a scan can go on after a table that is damaged."""
+        """Return the sorted first and last keys of all tables, where a scan can resume after a corrupt table."""
         tables = self._database.live_files()
         return sorted({table[end] for table in tables for end in ("start_key", "end_key")})
 
     def estimated_pairs(self) -> int:
-        """About how many pairs there are: what was written over or deleted counts until it is merged."""
+        """Estimate the number of pairs. Overwritten and deleted pairs may be counted until they are compacted."""
         return int(self._database.property_int_value("rocksdb.estimate-num-keys") or 0)
 
     def property_value(self, name: str) -> int | None:
-        """A number of RocksDB's own, by its name without `rocksdb.`; None if it has no such. Quick."""
+        """Return the integer property `rocksdb.<name>`, or None if it doesn't exist. This call is cheap."""
         return self._database.property_int_value(f"rocksdb.{name}")
 
     def write_delay_seconds(self, size_bytes: int) -> float:
-        """How long RocksDB would make a write of this size wait, on purpose, because flushes or compactions lag.
+        """Return how long RocksDB would throttle a write of this size because flushes or compactions lag.
 
-        0 usually; infinite while it takes no writes at all. A `write` before that time has passed holds the GIL for
-        the rest of it.
+        The result is usually 0, and infinite while writes are stopped. An earlier `write` holds the GIL for the rest of
+        the delay.
         """
         database = self._database
         if database.property_int_value("rocksdb.is-write-stopped"):
@@ -684,7 +691,7 @@ class Rocks:
         return size_bytes / bytes_per_second if bytes_per_second else 0.0
 
     def close(self) -> None:
-        """Flush everything and let go of the files. Scans that are still open end with an error, not early."""
+        """Flush and close the database. Unfinished scans then raise an error instead of ending early."""
         if not self._open:
             return
         self._open = False
@@ -707,29 +714,29 @@ def _opened(path: Path, profile: Profile, *, read_only: bool) -> Rdict:
     except Corruption as error:
         raise Corruption(f"{error}. {CORRUPTION_ADVICE}") from error
     except Exception as error:
-        # RocksDB takes a missing manifest for an I/O error.
+        # RocksDB reports a missing manifest as an I/O error.
         if os.strerror(errno.ENOENT) in str(error) and "MANIFEST" in str(error):
             raise Corruption(f"{path}: {error}. {CORRUPTION_ADVICE}") from error
         raise _classified(error, path) from error
 
 
 def without_advice(error: Exception) -> str:
-    """Return the message of an error, for other programs than a starting node."""
+    """Return an error's message without `CORRUPTION_ADVICE`, which applies only to a starting node."""
     return str(error).removesuffix(f". {CORRUPTION_ADVICE}")
 
 
 def is_database(path: Path) -> bool:
-    """Whether a database was ever made in the directory `path`: an empty one is not told from a new one by opening."""
+    """Return whether `path` contains a database. Opening can't distinguish an empty database from a missing one."""
     return (path / "CURRENT").exists()
 
 
 def _options(profile: Profile) -> Options:
     options = Options(raw_mode=True)
     options.set_paranoid_checks(True)
-    # After a power loss the end of the log that was never synced can look like anything: short, zeros, old blocks.
-    # This mode takes all up to there. The stricter one takes a short end only: with zeros in it, nodes that lost power
-    # together would all refuse to start. But this mode also takes all up to a damaged record that *had* been synced,
-    # and forgets the rest: `meteora.storage.watermark` tells one from the other, before the log is opened.
+    # After a power loss, the unsynced tail of the write-ahead log may be truncated, zeroed or stale. This mode recovers
+    # everything before it. The stricter mode tolerates only truncation, so nodes that lost power together could all
+    # refuse to start. However, this mode also silently drops everything from a corrupt record that *was* synced.
+    # `meteora.storage.watermark` distinguishes the two cases.
     options.set_wal_recovery_mode(DBRecoveryMode.point_in_time())
     options.set_write_buffer_size(profile.memtable_bytes)
     options.set_max_write_buffer_number(profile.memtable_count)
@@ -754,7 +761,7 @@ def _table_options(profile: Profile) -> BlockBasedOptions:
 
 
 def _classified(error: Exception, path: Path) -> StorageError:
-    """The error of ours for one of RocksDB's. Others (a wrong type, a closed database) are bugs and raised as is."""
+    """Convert a RocksDB or OS error to a `StorageError`. Re-raise bugs, such as a wrong type or a closed database."""
     if type(error) is not Exception and not isinstance(error, OSError):
         raise error
     if str(error).startswith("Corruption"):

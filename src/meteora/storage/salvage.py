@@ -1,13 +1,13 @@
-"""Reads what can be read of a database of a stopped node, and says what can't.
+"""Best-effort reading of a stopped node's database, with a report of the unreadable parts.
 
-Rule: nothing is written into the database's directory. Opening one to read only isn't enough for that, because
-rocksdict writes its settings there all the same; so what is opened is a directory of links, elsewhere.
+Rule: nothing is written to the database's directory. rocksdict writes its settings there even in read-only mode, so
+this module opens a temporary directory of symlinks instead.
 
-Every block of a table is read and its checksum compared, except for Bloom filters: RocksDB says nothing of a damaged
-one, and does without it; no answer depends on it. Tables that overlap are read as one, so what shares its keys with a
-damaged table may be skipped with it.
+Every table block is read and its checksum verified, except for Bloom filters. RocksDB silently ignores a corrupt
+filter, which affects no result. Overlapping tables are read together, so data in a corrupt table's key range may be
+skipped with it.
 
-After a block that can't be read the scan goes on where the next table begins or ends: what lies between is skipped.
+After an unreadable block, the scan skips ahead to the next table boundary.
 """
 
 import tempfile
@@ -22,16 +22,16 @@ from meteora.errors import ConfigurationError, StorageError
 from meteora.storage.rocks import Profile, Rocks, without_advice
 
 END: Final = b"\xff"
-"""Above every key of either database."""
+"""A key greater than every key in the log and state databases."""
 
 _NOT_LINKED: Final = ("LOG", "LOCK", "rocksdict-config")
-"""Files that RocksDB would write to: text logs, the lock, and the settings of the profile."""
+"""Files that opening would write to: the info logs, the lock, and rocksdict's settings."""
 
 SHARED_MEMORY: Final = Path("/dev/shm")
-"""A folder in memory that Linux has in every container."""
+"""An in-memory directory that is available in Linux containers."""
 
 Tell = Callable[[str], None]
-"""Takes one line that says what is wrong, and where."""
+"""A callback that receives one line describing a problem and its location."""
 
 
 class Salvage:
@@ -45,10 +45,10 @@ class Salvage:
         self._tell = tell
         self._told: set[str] = set()
         self.has_gaps = False
-        """Whether anything was skipped: then what seems to be missing may be there."""
+        """Whether any data was skipped. If so, records that appear to be missing may exist."""
 
     def get(self, key: bytes) -> bytes | None:
-        """The value of `key`; None if there is none, or it can't be read, which is told."""
+        """Return the value of `key`, or None if it is missing or unreadable. Report read errors."""
         try:
             return self._database.get(key)
         except StorageError as error:
@@ -56,7 +56,7 @@ class Salvage:
             return None
 
     def pairs(self) -> Iterator[tuple[bytes, bytes]]:
-        """All pairs that can be read, ascending; what can't be is told, once."""
+        """Yield all readable pairs in ascending order. Report each distinct read error once."""
         bounds = self._database.table_bounds()
         position: bytes | None = b""
         while position is not None:
@@ -81,7 +81,7 @@ class Salvage:
 
 @contextmanager
 def salvaged(path: Path, profile: Profile, tell: Tell) -> Iterator[Salvage | None]:
-    """Return the readable part of the database at `path`. Return None, and report it, if it can't be opened."""
+    """Yield the readable part of the database at `path`. If it can't be opened, report that and yield None."""
     with _temporary_folder() as folder:
         links = Path(folder)
         try:
@@ -100,7 +100,7 @@ def salvaged(path: Path, profile: Profile, tell: Tell) -> Iterator[Salvage | Non
 
 
 def _temporary_folder() -> "tempfile.TemporaryDirectory[str]":
-    """A folder for links, also in a container that may write nowhere but to its volume. Raises `ConfigurationError`."""
+    """Create a directory for the symlinks, even in a read-only container. Raises `ConfigurationError`."""
     for place in (None, SHARED_MEMORY):
         with suppress(OSError):
             return tempfile.TemporaryDirectory(prefix="meteora-verify-", dir=place)
@@ -110,5 +110,5 @@ def _temporary_folder() -> "tempfile.TemporaryDirectory[str]":
 
 
 def _plain(error: Exception, links: Path, path: Path) -> str:
-    """Return an error about files in one line, without the advice for a starting node."""
+    """Format an error as one line, with the real paths and without `CORRUPTION_ADVICE`."""
     return " ".join(with_names(without_advice(error).replace(str(links), str(path))).split())

@@ -1,10 +1,10 @@
-"""Reads the entries that continue a state from a damaged raft log, and changes nothing in it.
+"""Read-only salvage of the entries that follow a state from a corrupt Raft log.
 
-Rule: an entry counts only if it provably follows the one before it, as in Raft's consistency check. A lost frame may
+Rule: an entry is accepted only if it provably follows its predecessor, as in Raft's consistency check. A lost frame may
 have replaced entries, so consecutive indexes prove nothing.
 
-Checksums link the segments of one log into a *chain*. A copy that was unpacked over another directory has several
-chains, which may be of different clusters. So entries come from one chain, and from none if several fit the state.
+Checksums link the segments of one log into a *chain*. A copy unpacked over another directory has several chains,
+possibly from different clusters. Entries are therefore salvaged only if exactly one chain matches the state.
 """
 
 from collections.abc import Iterator
@@ -31,11 +31,11 @@ class SalvagedLog:
         self.commit_index = applied_index
         """Index of the last entry that is known to be committed."""
         self.written_index = 0
-        """Index at which the damaged log ended, as far as its frames show."""
+        """The corrupt log's last index, according to its readable frames."""
 
     @property
     def last_index(self) -> int:
-        """Index of the last entry, or of the state."""
+        """Index of the last entry, or the state's applied index if there are no entries."""
         return self.first_index + len(self._entries) - 1
 
     @property
@@ -48,13 +48,13 @@ class SalvagedLog:
         return (entry for entry in self._entries if entry.index > index)
 
     def read_chain(self, frames: Iterator[Frame]) -> bool:
-        """Take the entries of one chain, and return whether that chain fits the state."""
+        """Collect the entries of one chain, and return whether the chain matches the state."""
         terms: dict[int, int] = {}  # By index, from the frames since the last lost one.
         number = newest_term = 0
         for frame in frames:
             last_index, hard_state, base, _ = frame.state
             if hard_state.term < newest_term:
-                continue  # A crash has left this frame behind the end of the log.
+                continue  # A stale frame that a crash left past the end of the log.
             if frame.link.number != number + 1:
                 terms.clear()
             terms[base.index] = base.term
@@ -71,7 +71,7 @@ class SalvagedLog:
     def _take(self, entry: Entry, term_before: int | None, commit: int) -> None:
         before = entry.index - 1
         if term_before is None:
-            # One leader wrote both entries, or both logs have the committed one.
+            # Either one leader wrote both entries, or the previous entry is committed in both logs.
             follows = self._has(before, entry.term) or before <= min(commit, self.commit_index)
         else:
             follows = self._has(before, term_before)
@@ -85,7 +85,7 @@ class SalvagedLog:
 
 
 def salvage_log(path: Path, applied_index: int, applied_term: int) -> SalvagedLog:
-    """Return the entries in the directory `path` that continue a state. Blocks. Raises `DiskFailure`."""
+    """Return the entries in the directory `path` that follow the applied index. Blocks. Raises `DiskFailure`."""
     fitting, written_index = [], 0
     for _, chain in groupby(_frames(path), itemgetter(0)):
         log = SalvagedLog(applied_index, applied_term)

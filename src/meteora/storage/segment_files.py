@@ -1,9 +1,9 @@
-"""The files of a raft log: each has its full length from the beginning, and is used again when it is not needed.
+"""The Raft log's segment files, which are created at full size and recycled when obsolete.
 
-Why: a file that grows makes the file system commit its journal with each fsync, which takes half as long again.
+A growing file would force a file system journal commit on each fsync, making the fsync take 1.5 times as long.
 
-    0000000000000007.segment   the segment 7
-    zeros.new                  a file that is being filled ahead, and has no number yet: of no use after a crash
+    0000000000000007.segment   segment 7
+    zeros.new                  an unnumbered file that is being preallocated; discarded after a crash
 
 `meteora.storage.log_frames` describes their content.
 """
@@ -24,12 +24,12 @@ from meteora.storage.disk_errors import classified, disk_errors, failure
 
 _NAME: Final = re.compile(r"([0-9a-f]{16})\.segment")
 _UNFINISHED: Final = "*.new"
-"""RocksDB ignores both names, in the directory of a log that is being migrated."""
+"""RocksDB ignores both name patterns, so segments can share its directory during a log migration."""
 
 _ZEROS: Final = bytes(1024 * 1024)
 
 FILL_PAUSE_SECONDS: Final = 0.05
-"""Pause after each mebibyte of zeros: otherwise the fsyncs of the log would wait for them."""
+"""Seconds to pause after each MiB of zeros, so that the log's fsyncs don't queue behind them."""
 
 
 class SegmentFile:
@@ -41,13 +41,13 @@ class SegmentFile:
         """Open the file at `path`. Raises `DiskFull` or `DiskFailure`."""
         self._path = path
         self.direct: int | None = None
-        """A descriptor whose writes bypass the system's cache, and are durable at their end. See `open_direct`."""
+        """A descriptor whose writes bypass the page cache and are durable on completion. See `open_direct`."""
         with disk_errors(path):
             self.descriptor = os.open(path, (os.O_RDONLY if read_only else os.O_RDWR) | os.O_CLOEXEC)
             self.size_bytes = os.fstat(self.descriptor).st_size
 
     def read(self, offset: int, size_bytes: int) -> bytes:
-        """Return what is at `offset`; less if the file ends there. Raises `DiskFailure`."""
+        """Read `size_bytes` at `offset`, or fewer at the end of the file. Raises `DiskFailure`."""
         parts: list[bytes] = []
         try:
             while size_bytes and (part := os.pread(self.descriptor, size_bytes, offset)):
@@ -59,7 +59,7 @@ class SegmentFile:
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def write(self, offset: int, data: bytes) -> None:
-        """Hand `data` to the system, all of them. Raises `DiskFull` or `DiskFailure`."""
+        """Write all of `data` to the page cache. Raises `DiskFull` or `DiskFailure`."""
         try:
             written = os.pwrite(self.descriptor, data, offset)
             while written < len(data):
@@ -68,9 +68,9 @@ class SegmentFile:
             raise classified(error, self._path) from error
 
     def sync(self) -> None:
-        """Return once all that was written survives a crash of the machine; blocks.
+        """Block until all writes are durable.
 
-        If it raises, what was written may or may not be there: never call it again. Raises `DiskFull` or `DiskFailure`.
+        Raises `DiskFull` or `DiskFailure`. Never retry after an error: the written data may or may not be on disk.
         """
         try:
             _sync_data(self.descriptor)
@@ -78,10 +78,10 @@ class SegmentFile:
             raise classified(error, self._path) from error
 
     def open_direct(self) -> None:
-        """Set `direct`, if the system can. Blocks. All writes must be durable."""
+        """Open `direct`, if direct I/O is supported. Blocks. All earlier writes must be durable."""
         if sys.platform == "linux" and self.direct is None:
             with suppress(OSError):
-                # A direct write would have to wait for the removal of cached blocks.
+                # Drop the cached pages now, or a direct write would have to wait for their eviction.
                 os.posix_fadvise(self.descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
                 flags = os.O_WRONLY | os.O_DIRECT | os.O_DSYNC | os.O_CLOEXEC
                 self.direct = os.open(f"/proc/self/fd/{self.descriptor}", flags)
@@ -93,11 +93,11 @@ class SegmentFile:
             os.close(direct)
 
     def failed(self, number: int) -> StorageError:
-        """Return the error of a write or sync that somebody else did, and that ended with this error number."""
+        """Return the `StorageError` for an AIO write or sync of this file that failed with errno `number`."""
         return classified(OSError(number, os.strerror(number)), self._path)
 
     def close(self) -> None:
-        """Let go of the file."""
+        """Close the file."""
         self.close_direct()
         os.close(self.descriptor)
 
@@ -106,7 +106,7 @@ class SegmentFolder:
     """The directory with the segments of one log. Its methods block."""
 
     def __init__(self, path: Path, *, read_only: bool = False) -> None:
-        """Use the directory at `path`, which is there."""
+        """Use the existing directory at `path`."""
         self.path = path
         self._read_only = read_only
         self._filled = path / "zeros.new"
@@ -122,9 +122,9 @@ class SegmentFolder:
         return SegmentFile(self._file(number), read_only=self._read_only)
 
     def make(self, number: int, size_bytes: int) -> SegmentFile:
-        """Make an empty segment at once, in place of one with this number. Its name is durable.
+        """Create a sparse, empty segment, replacing any with this number. Its directory entry is durable.
 
-        Its first use takes longer fsyncs than that of one that was filled. Raises `DiskFull` or `DiskFailure`.
+        On first use, its fsyncs are slower than a zero-filled segment's. Raises `DiskFull` or `DiskFailure`.
         """
         with disk_errors(self.path):
             unfinished = self._file(number).with_suffix(".new")
@@ -134,9 +134,9 @@ class SegmentFolder:
         return self.open(number)
 
     def fill(self, size_bytes: int) -> bool:
-        """Write a file of zeros, durably, for `adopt`. Takes long.
+        """Durably write a zero-filled file for `adopt`. This is slow.
 
-        Return False if `stop_filling` ended it. Raises `DiskFull` or `DiskFailure`.
+        Return False if `stop_filling` interrupted it. Raises `DiskFull` or `DiskFailure`.
         """
         is_filled = False
         try:
@@ -154,18 +154,18 @@ class SegmentFolder:
         return True
 
     def stop_filling(self) -> None:
-        """Let `fill` end soon, and do nothing from now on. Any thread may call it."""
+        """Make current and future `fill` calls return early. Thread-safe."""
         self._fills_no_more.set()
 
     def adopt(self, number: int) -> SegmentFile:
-        """Make the file that was filled a segment, durably. Raises `DiskFailure`."""
+        """Durably rename the zero-filled file to segment `number`, and open it. Raises `DiskFailure`."""
         with disk_errors(self.path):
             self._rename(self._filled, self._file(number))
             self._sync_names()
         return self.open(number)
 
     def reuse(self, old: int, new: int) -> None:
-        """Give a segment another number, durably. Its old content stays. Raises `DiskFailure`."""
+        """Durably renumber a segment, keeping its old content. Raises `DiskFailure`."""
         with disk_errors(self.path):
             self._rename(self._file(old), self._file(new))
             self._sync_names()
@@ -176,9 +176,9 @@ class SegmentFolder:
             self._file(number).unlink()
 
     def remove_unfinished(self) -> None:
-        """Remove files that have no number yet, and make all names in the directory durable. Raises `DiskFailure`.
+        """Remove unfinished *.new files, and fsync the directory. Raises `DiskFailure`.
 
-        A process that was killed may have changed names, and not come to the fsync.
+        A killed process may have renamed files without fsyncing the directory.
         """
         with disk_errors(self.path):
             for path in self.path.glob(_UNFINISHED):
@@ -195,7 +195,7 @@ class SegmentFolder:
         source.rename(target)
 
     def _sync_names(self) -> None:
-        """Make the names durable. Raises `DiskFailure`, for want of space, too: a failed fsync can't be repeated."""
+        """Fsync the directory. Raises `DiskFailure` even for a full disk, because a failed fsync can't be retried."""
         try:
             sync_directory(self.path)
         except OSError as error:
@@ -206,22 +206,22 @@ class SegmentFolder:
 
 
 def _begin_writeback(descriptor: int, offset: int) -> None:
-    """Let the system write the last zeros to the disk, without waiting for it."""
+    """Start writeback of the zeros at `offset` without waiting for it."""
     if sys.platform == "linux":
-        with suppress(OSError):  # Advice only: the fsync reports what goes wrong.
+        with suppress(OSError):  # Only a hint: the fsync reports any write error.
             os.posix_fadvise(descriptor, offset, len(_ZEROS), os.POSIX_FADV_DONTNEED)
 
 
 def _sync_data(descriptor: int) -> None:
     if sys.platform == "darwin":
-        # There an fsync leaves data in the cache of the disk, and there is no fdatasync.
+        # On macOS, fsync leaves data in the drive's cache, and there is no fdatasync.
         fcntl.fcntl(descriptor, fcntl.F_FULLFSYNC)
     else:
         os.fdatasync(descriptor)
 
 
 def has_segments(path: Path) -> bool:
-    """Return whether a log of segments was ever made in the directory `path`."""
+    """Return whether the directory `path` contains any segment files."""
     return path.is_dir() and any(_numbers_in(path))
 
 

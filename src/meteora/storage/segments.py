@@ -1,14 +1,14 @@
-"""The raft log as one sequence of frames over several files.
+"""The Raft log as one sequence of frames across several segment files.
 
 Invariants:
 
-- A frame is written into the next segment only when all frames before it are durable. So only the newest segment can
-  have a torn end, and a segment that ends before the next one begins has lost frames.
-- A segment is used again only when the log does not need it, and a later segment has a durable frame.
-- Each opening of a log that has frames begins with one without entries. It replaces what a crash has left of an
-  unfinished frame there: blocks of later frames could complete that otherwise, after others have relied on its absence.
+- Writing moves to the next segment only when all earlier frames are durable. So only the newest segment can have a torn
+  tail, and a gap between two segments means that frames were lost.
+- A segment is recycled only when the log no longer needs it and a later segment has a durable frame.
+- Opening a non-empty log first writes a frame without entries, which overwrites any partial frame left by a crash.
+  Otherwise, blocks of later frames could complete that frame after the node has relied on its absence.
 
-`meteora.storage.log_frames` has the format.
+`meteora.storage.log_frames` defines the format.
 """
 
 import threading
@@ -40,35 +40,36 @@ from meteora.storage.segment_files import SegmentFile, SegmentFolder
 SEGMENT_BYTES: Final = 16 * 1024 * 1024
 
 FIRST_SEGMENT_BYTES: Final = 1024 * 1024
-"""Each segment is twice as long as the one before, up to `SEGMENT_BYTES`: so a node that stores little takes little of
-the disk, and the next one is filled in time."""
+"""Size of the first segment. Sizes then double up to `SEGMENT_BYTES`, so that a small log uses little disk space and
+the next segment is preallocated in time.
+"""
 
 MAX_AHEAD: Final = 4
-"""Segments that wait to be used. More are removed."""
+"""Maximum number of spare segments kept for reuse. Any others are deleted."""
 
 Write = Callable[[SegmentFile, int, bytes], None]
-"""Writes whole blocks to a file, at an offset."""
+"""A function that writes whole blocks to a file at an offset."""
 
 _NO_STATE: Final = "no write is readable, although the log has been written to"
 
 
 _new: Final = tuple.__new__
-"""Makes a named tuple of all its fields, in a quarter of the time that its class takes."""
+"""Builds a named tuple from all its fields, four times as fast as calling the class."""
 
 
 class Segments:
     """The frames of one log.
 
-    One thread at a time may call it. Only `make_ahead` and `free` may run beside the others.
+    Not thread-safe: only `make_ahead`, `stop_filling` and `free` may run concurrently with other methods.
     """
 
     def __init__(self, folder: SegmentFolder, opening: int, segment_bytes: int = SEGMENT_BYTES) -> None:
-        """Call `load` first, and `secure` before the first write. `opening` is a random number of 32 bits."""
+        """Call `load` first, and `secure` before the first write. `opening` is a random 32-bit number."""
         self._folder = folder
         self._opening = opening
         self._segment_bytes = segment_bytes
         self._files: dict[int, SegmentFile] = {}
-        """The segments that were begun, from the oldest to the newest."""
+        """The segments in use, oldest first."""
         self._newest = 0
         self._with_state = 0
         """The segment with the last frame. A crash may leave later ones that have only their header."""
@@ -77,29 +78,29 @@ class Segments:
         self._link = Link()
         self._synced_number = 0
         self._ahead: deque[SegmentFile] = deque()
-        """The segments after the newest."""
+        """The spare segments that follow the newest."""
         self._last_ahead = 0
-        """Number of the last of them."""
+        """Number of the last spare segment, or of the newest segment if there are no spares."""
         self._changing_files = threading.Lock()
         self.places = EntryPlaces()
         self.state = LogState()
-        """The state that the last frame has."""
+        """The state recorded in the last frame."""
         self.term_runs: list[tuple[int, int]] = []
-        """Of the log that was loaded: the terms, each with the index of its first entry."""
+        """The (term, first index) of each term in the log as loaded. Writes don't update it."""
         self.written_bytes = 0
         """Bytes written since the log was opened."""
 
     def begin_after(self, write_number: int) -> None:
-        """Let the first write of a new log have the number after this one. Blocks. Raises as `secure` does."""
+        """Initialize a new log whose first write follows `write_number`. Blocks. Raises like `secure`."""
         self._link = Link(write_number)
         self.secure(write_number)
 
     # Reading
 
     def load(self, durable_number: int) -> None:
-        """Read all frames. Blocks, and changes nothing on the disk.
+        """Read all frames. Blocks, and changes nothing on disk.
 
-        Raises `Corruption` if frames are missing, of those up to `durable_number` or others; `DiskFailure`.
+        Raises `Corruption` if frames are invalid or missing, or end before `durable_number`. May raise `DiskFailure`.
         """
         begun = self._begun()
         first = self._link = begun[min(begun)] if begun else Link()
@@ -118,9 +119,9 @@ class Segments:
         )
 
     def _begun(self) -> dict[int, Link]:
-        """Open the newest segments without a gap, and return what each continues from.
+        """Open the newest contiguous run of segments in use, and return each one's header link by number.
 
-        A crash while old ones were removed may have left some of those behind a gap.
+        A crash during the removal of old segments may have left some before a gap. They are ignored.
         """
         begun: dict[int, Link] = {}
         for number in reversed(self._folder.numbers()):
@@ -166,7 +167,7 @@ class Segments:
             self.term_runs.clear()
 
     def _tidy(self) -> None:
-        """Keep what was made ahead, and remove what a crash has left."""
+        """Keep the spare segments, and remove files left over from a crash."""
         self._folder.remove_unfinished()
         self._last_ahead = self._newest
         for number in self._folder.numbers():
@@ -177,7 +178,7 @@ class Segments:
                 self._folder.remove(number)
 
     def read(self, low: int, high: int) -> Iterator[tuple[int, bytes]]:
-        """Return the encoded entries low <= index < high, each with its index. Raises `Malformed` or `DiskFailure`."""
+        """Yield (index, encoded entry) for the entries in [low, high). Raises `Malformed` or `DiskFailure`."""
         for indexes, place in self.places.between(low, high):
             for index, entry in zip(indexes, self._entries_at(place), strict=False):
                 if low <= index < high:
@@ -194,7 +195,7 @@ class Segments:
     # Writing
 
     def secure(self, durable_number: int) -> None:
-        """Make all that was loaded durable, and what a crash has left useful, before anything is written. Blocks.
+        """Prepare for writing: make the loaded frames durable, and clean up after any crash. Blocks.
 
         Raises `DiskFull` or `DiskFailure`.
         """
@@ -211,10 +212,10 @@ class Segments:
             self._make(self._next_bytes)
 
     def _write_again(self, durable_number: int) -> None:
-        """Write the frames after `durable_number` to the newest segment once more.
+        """Rewrite and fsync the newest segment's frames after `durable_number`.
 
-        After a failed fsync the system may show blocks that the disk does not have, and call them clean. Without a
-        durable frame in the segment, its header may be one of them.
+        After a failed fsync, the page cache may hold pages marked clean that never reached the disk. If the segment has
+        no durable frame, that may include its header.
         """
         file = self.newest
         data = file.read(0, self._end)
@@ -231,10 +232,10 @@ class Segments:
         return self._link.number
 
     def write(self, state: LogState, entries: Sequence[Entry], write: Write | None = None) -> int:
-        """Hand the next frame to `write`, or else to the system. It is durable once `newest` is synced.
+        """Write the next frame using `write`, or to the page cache. It is durable once `newest` is synced.
 
-        Return 0, or the bytes that it needs if no segment has them: then nothing was written, and the caller has to
-        sync, and to call `make_space`. Raises `DiskFull` or `DiskFailure`.
+        Return 0 on success. If the frame needs a new segment that can't be started yet, write nothing and return the
+        required size. The caller must then call `sync` and `make_space`. Raises `DiskFull` or `DiskFailure`.
         """
         link, data = encode_frame(self._link, self._opening, state, [encode_entry(entry) for entry in entries])
         offset = self._end
@@ -243,7 +244,7 @@ class Segments:
             if self._synced_number < self._link.number or not self._ahead or self._ahead[0].size_bytes < needed_bytes:
                 return needed_bytes
             self._begin_next()
-            # A direct write makes only its own blocks durable, so the header belongs to them.
+            # A direct write makes only its own blocks durable, so it must include the header.
             offset, data = 0, encode_header(self._newest, self._link) + data
         if write is None:
             self.newest.write(offset, data)
@@ -286,26 +287,26 @@ class Segments:
         return self._files[self._newest]
 
     def sync(self) -> None:
-        """Make all writes durable; blocks. After an error never call it again. Raises `DiskFull` or `DiskFailure`."""
+        """Make all writes durable. Blocks. Never retry after an error. Raises `DiskFull` or `DiskFailure`."""
         if self._synced_number < self._link.number:
             self.newest.sync()
             self.note_synced()
 
     def note_synced(self) -> None:
-        """Note that all writes are durable."""
+        """Record that all writes are durable."""
         self._synced_number = self._link.number
 
     # Files
 
     @property
     def number_without_successor(self) -> int:
-        """Number of the newest segment, if it is in use for some time and there is no next one; else 0."""
+        """The newest segment's number if it is full enough to need a spare and none exists, otherwise 0."""
         is_due = 2 * self._end > min(self.newest.size_bytes, FIRST_SEGMENT_BYTES)
         return self._newest if is_due and not self._ahead else 0
 
     def make_ahead(self) -> None:
-        """Fill a segment for later, unless one waits already. Blocks, long. Raises `DiskFull` or `DiskFailure`."""
-        # Calls queue up while writes are faster than the filling.
+        """Preallocate a spare segment unless one exists. Slow and blocking. Raises `DiskFull` or `DiskFailure`."""
+        # Calls queue up when writes outpace preallocation.
         if self._ahead or not self._folder.fill(self._next_bytes):
             return
         with self._changing_files:
@@ -315,11 +316,11 @@ class Segments:
             self._last_ahead += 1
 
     def stop_filling(self) -> None:
-        """End `make_ahead`, now and from now on, because the log closes."""
+        """Abort current and future `make_ahead` calls, because the log is closing."""
         self._folder.stop_filling()
 
     def make_space(self, needed_bytes: int) -> None:
-        """Have so many bytes in the next segment, at once. Blocks. Raises `DiskFull` or `DiskFailure`."""
+        """Ensure that a next segment of at least `needed_bytes` exists. Blocks. Raises `DiskFull` or `DiskFailure`."""
         with self._changing_files:
             if not self._ahead or self._ahead[0].size_bytes < needed_bytes:
                 self._make(max(needed_bytes, self._next_bytes))
@@ -330,7 +331,7 @@ class Segments:
         return min(2 * self.newest.size_bytes if self._newest else FIRST_SEGMENT_BYTES, self._segment_bytes)
 
     def _make(self, size_bytes: int) -> None:
-        """Make the next segment, in place of one that is too short."""
+        """Create the next segment, replacing a spare that is too small."""
         file = self._folder.make(self._newest + 1, size_bytes)
         if self._ahead:
             self._ahead.popleft().close()
@@ -341,11 +342,11 @@ class Segments:
         """Return the segments that the log does not need. Call it only while all writes are durable."""
         first = self.places.first
         needed = self._with_state if first is None else first.segment
-        # A copy, because `free` may be at work.
+        # Iterate over a copy, because `free` may run concurrently.
         return [number for number in list(self._files) if number < needed]
 
     def free(self, numbers: Sequence[int]) -> None:
-        """Use these segments again, or remove them. Blocks. Raises `DiskFull` or `DiskFailure`."""
+        """Recycle or delete these segments. Blocks. Raises `DiskFull` or `DiskFailure`."""
         with self._changing_files:
             for number in numbers:
                 file = self._files.pop(number, None)
@@ -361,15 +362,15 @@ class Segments:
                     self._folder.remove(number)
 
     def close(self) -> None:
-        """Let go of all files."""
+        """Close all files."""
         for file in (*self._files.values(), *self._ahead):
             file.close()
 
 
 def read_last_state(folder: SegmentFolder) -> LogState:
-    """Return the state of the last frame, that of an empty log if there never was one.
+    """Return the state in the last frame, or an empty state if no frame was ever written.
 
-    Blocks. Raises `Malformed` if no frame is readable; `DiskFailure`.
+    Blocks. Raises `Malformed` if frames were written but none is readable, or `DiskFailure`.
     """
     first = Link()
     for number in reversed(folder.numbers()):

@@ -1,12 +1,12 @@
-"""A snapshot as files: tables of RocksDB, and a manifest that says what they are.
+"""The files of a snapshot: RocksDB tables, and a manifest that describes them.
 
-    000000, 000001, ...     tables, each of some `TABLE_BYTES`, sorted, no key twice
-    manifest                written last, as JSON: position, membership, size and digest of each table, and a checksum
+    000000, 000001, ...     sorted tables of about `TABLE_BYTES` each, without duplicate keys
+    manifest                JSON, written last: position, membership, size and digest of each table, and a checksum
 
-The snapshot's id is the digest of its manifest, in which are the digests of its tables: the same id, the same bytes.
-(Two snapshots of the same state differ: RocksDB writes into each table when it was made.)
+A snapshot's id is the digest of its manifest, which includes the table digests, so equal ids imply equal bytes. Two
+snapshots of the same state still differ, because RocksDB stores the creation time in each table.
 
-Nothing here is fsynced: who makes a snapshot can make another, and who receives one checks it.
+This module fsyncs no files: the sender can create another snapshot, and the receiver verifies its copy.
 """
 
 import base64
@@ -29,18 +29,19 @@ from meteora.storage.throttle import Throttle
 FORMAT_VERSION: Final = 1
 
 TABLE_BYTES: Final = 16 * MEBIBYTE
-"""One table is in memory while it is written; and finishing it holds the GIL, some 4 ms if its pairs are small."""
+"""Target table size in bytes. A table is built in memory, and finishing it holds the GIL for about 4 ms if its pairs
+are small.
+"""
 
 MAX_TABLES: Final = 1 << 20
-"""Of 32 TiB together. A manifest that says more is none."""
+"""Maximum tables per snapshot, about 16 TiB in total. A manifest that lists more is invalid."""
 
 RESERVED_BYTES: Final = 1 << 30
 RESERVED_SHARE: Final = 20
-"""So much of a disk, at most one part in so many, is not for snapshots: the log must not find it full because of one.
-"""
+"""Disk space that snapshots leave free for the log: `RESERVED_BYTES`, but at most 1/`RESERVED_SHARE` of the disk."""
 
 DIGEST_BYTES: Final = 16
-"""BLAKE2b with 128 bits: against chance; who can send a snapshot is trusted."""
+"""BLAKE2b digest size. 128 bits suffice for accidental corruption, and snapshot senders are trusted."""
 
 _MANIFEST: Final = "manifest"
 
@@ -50,7 +51,7 @@ class Table(NamedTuple):
 
     size_bytes: int
     digest: str
-    """Of its bytes, in hexadecimal."""
+    """The hex digest of the table file."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -58,25 +59,25 @@ class Manifest:
     """The description of a snapshot."""
 
     index: int
-    """It is the state after this entry was applied."""
+    """Index of the last entry included in the snapshot."""
     term: int
-    """Of that entry."""
+    """Term of the entry at `index`."""
     membership: bytes
-    """The record of the state machine, for those who must know it before they have the tables."""
+    """The state machine's membership record, for callers that need it before the tables are available."""
     tables: tuple[Table, ...]
 
     @property
     def size_bytes(self) -> int:
-        """Of all tables."""
+        """The total size of all tables."""
         return sum(table.size_bytes for table in self.tables)
 
     @property
     def snapshot_id(self) -> str:
-        """The digest of all of it, in hexadecimal."""
+        """The hex digest of the manifest."""
         return _digest_of(self._fields())
 
     def encode(self) -> bytes:
-        """The bytes for disk and wire."""
+        """Serialize the manifest for storage and transfer."""
         fields = self._fields()
         return json.dumps({**fields, "checksum": _digest_of(fields)}, indent=1).encode()
 
@@ -91,7 +92,7 @@ class Manifest:
 
 
 def decode_manifest(encoded: bytes) -> Manifest:
-    """The manifest in these bytes. Raises `SnapshotDamaged` if they are none, or one of a newer release."""
+    """Decode a manifest. Raises `SnapshotDamaged` if it is invalid or has an unknown format version."""
     try:
         fields = json.loads(encoded)
         if fields.pop("checksum") != _digest_of(fields):
@@ -128,7 +129,7 @@ def _digest_of(fields: dict[str, Any]) -> str:
 
 
 def new_digest(content: bytes = b"") -> "hashlib.blake2b":
-    """A digest as the manifest has them, of `content` so far. Other threads run while it takes in more than 2 KiB."""
+    """Return a new snapshot hash object, fed with `content`. Updates larger than 2 KiB release the GIL."""
     return hashlib.blake2b(content, digest_size=DIGEST_BYTES)
 
 
@@ -136,7 +137,7 @@ def new_digest(content: bytes = b"") -> "hashlib.blake2b":
 
 
 class TablesWriter:
-    """Writes pairs as tables into a directory; on a thread, throttled."""
+    """A throttled writer that stores pairs as tables in a directory. It runs on a worker thread."""
 
     def __init__(
         self,
@@ -146,16 +147,16 @@ class TablesWriter:
         noticed_keys: Collection[bytes] = (),
     ) -> None:
         self.tables: list[Table] = []
-        """Those that are written."""
+        """The tables written so far."""
         self.noticed: dict[bytes, bytes] = {}
-        """Those of the pairs that have one of `noticed_keys`."""
+        """The written pairs whose keys are in `noticed_keys`."""
         self._directory = directory
         self._throttle = throttle
         self._new_table = new_table
         self._noticed_keys = noticed_keys
 
     def write(self, pairs: Iterable[tuple[bytes, bytes]]) -> None:
-        """Write all pairs, which are sorted. Raises `Abandoned`, `DiskFull` or `DiskFailure`."""
+        """Write all pairs, which must be sorted. Raises `Abandoned`, `DiskFull` or `DiskFailure`."""
         remaining = iter(pairs)
         for first in remaining:
             refuse_without_room(self._directory, TABLE_BYTES)
@@ -170,7 +171,7 @@ class TablesWriter:
 
     def _fill(self, writer: TableWriter, pairs: Iterable[tuple[bytes, bytes]]) -> None:
         """Put pairs into a table until it is full, or there are no more."""
-        # A snapshot spends its time here.
+        # This is the hot loop of snapshot creation.
         put, size_bytes, step, noticed_keys = writer.put, writer.size_bytes, self._throttle.step, self._noticed_keys
         for key, value in pairs:
             put(key, value)
@@ -193,7 +194,7 @@ class TablesWriter:
 
 
 def write_manifest(manifest: Manifest, directory: Path) -> None:
-    """Finish the snapshot in `directory`. Raises `DiskFull` or `DiskFailure`."""
+    """Write the manifest to `directory` with an atomic rename. Raises `DiskFull` or `DiskFailure`."""
     path = directory / _MANIFEST
     with disk_errors(path):
         temporary = path.with_suffix(".new")
@@ -205,7 +206,7 @@ def write_manifest(manifest: Manifest, directory: Path) -> None:
 
 
 def read_manifest(directory: Path) -> Manifest | None:
-    """The manifest of the snapshot in `directory`; None if there is no whole one. Raises `DiskFailure`."""
+    """Return the manifest in `directory`, or None if it is missing or invalid. Raises `DiskFailure`."""
     try:
         return decode_manifest((directory / _MANIFEST).read_bytes())
     except (FileNotFoundError, SnapshotDamaged):
@@ -215,29 +216,29 @@ def read_manifest(directory: Path) -> Manifest | None:
 
 
 def table_path(directory: Path, number: int) -> Path:
-    """Where the table with this number, from 0, is."""
+    """Return the path of table `number`, counting from 0."""
     return directory / f"{number:06d}"
 
 
-# Both
+# Shared helpers
 
 
 def make_empty(directory: Path) -> None:
-    """Make `directory` an empty one. Raises `DiskFull` or `DiskFailure`."""
+    """Recreate `directory` as an empty directory. Raises `DiskFull` or `DiskFailure`."""
     remove(directory)
     with disk_errors(directory):
         make_directory(directory)
 
 
 def remove(directory: Path) -> None:
-    """Remove a directory with all that is in it, if it is there. Raises `DiskFailure`."""
+    """Remove a directory recursively, if it exists. Raises `DiskFailure`."""
     with disk_errors(directory):
         if directory.exists():
             shutil.rmtree(directory)
 
 
 def refuse_without_room(directory: Path, wanted_bytes: int) -> None:
-    """Raise `DiskFull` unless the disk has room for so much more, and something to spare; `DiskFailure`."""
+    """Raise `DiskFull` unless `wanted_bytes` plus the reserve are free. May raise `DiskFailure`."""
     with disk_errors(directory):
         total_bytes, _, free_bytes = shutil.disk_usage(directory)
     reserved_bytes = min(RESERVED_BYTES, total_bytes // RESERVED_SHARE)

@@ -1,14 +1,13 @@
-"""Snapshots on their way from one disk to another: chunks that are read here, and put together there.
+"""The disk side of snapshot transfers: reading chunks on the sender, and assembling them on the receiver.
 
-A transfer begins with the manifest. The receiver says from where on it wants the tables; the sender sends chunks from
-there on, in order; the receiver says after each what it wants next. These answers are always true of its disk. So both
-go on from there, whatever was lost, damaged or cut off on the way: after a break, or after a restart of either, as long
-as the sender has that snapshot.
+A transfer starts with the manifest. The receiver responds with a start position, and the sender sends chunks in order
+from there. After each chunk, the receiver reports the next position, which always reflects its disk. A transfer can
+therefore resume after lost or corrupt chunks, a disconnect, or a restart, as long as the sender still has the snapshot.
 
-Verified are each chunk as it comes, and each table once it is whole: only then is it fsynced, and believed.
+Each chunk is verified on arrival. Each table is verified when complete, and only then fsynced and trusted.
 
-Bounds: one snapshot is received at a time, and takes what its manifest says, which must be free before it begins; what
-was left of another one is removed first.
+Limits: one snapshot is received at a time, and there must be space for its full size before the transfer starts.
+Leftovers from another snapshot are removed first.
 """
 
 import hashlib
@@ -35,18 +34,18 @@ from meteora.storage.snapshot_files import (
 )
 
 CHUNK_BYTES: Final = MEBIBYTE // 4
-"""Bytes of one message: enough for the disk, and few enough not to delay the messages behind it."""
+"""Bytes per chunk: large enough for efficient disk I/O, and small enough not to delay other messages."""
 
 
 class Position(NamedTuple):
-    """A place in a snapshot: so many whole tables, and so many bytes of the next."""
+    """A position in a snapshot: a table number and a byte offset in that table."""
 
     table_number: int
     offset_bytes: int
 
 
 class Chunk(NamedTuple):
-    """Bytes of a snapshot, with where they belong."""
+    """A chunk of snapshot data and its position."""
 
     position: Position
     data: bytes
@@ -55,7 +54,7 @@ class Chunk(NamedTuple):
 
 
 class SnapshotSource:
-    """A snapshot in a directory, to be read from any place."""
+    """A random-access reader for the snapshot in a directory."""
 
     def __init__(self, directory: Path, manifest: Manifest, disk: DiskThread) -> None:
         self.manifest = manifest
@@ -63,7 +62,7 @@ class SnapshotSource:
         self._disk = disk
 
     def has(self, position: Position) -> bool:
-        """Whether this is a place in the snapshot, its end among them."""
+        """Return whether `position` is within the snapshot or at its end."""
         number, offset_bytes = position
         tables = self.manifest.tables
         if position == (len(tables), 0):
@@ -71,9 +70,9 @@ class SnapshotSource:
         return 0 <= number < len(tables) and 0 <= offset_bytes < tables[number].size_bytes
 
     async def read(self, position: Position, max_bytes: int = CHUNK_BYTES) -> Chunk | None:
-        """The bytes at `position`, to the end of their table at most; None at the end of the snapshot.
+        """Return the chunk at `position`, or None at the end of the snapshot. A chunk never spans tables.
 
-        Raises `InvariantViolation` if there is no such place, `SnapshotDamaged` if the file isn't there as it was,
+        Raises `InvariantViolation` for an invalid position, `SnapshotDamaged` if the file is missing or truncated, or
         `DiskFailure`.
         """
         ensure(self.has(position), f"{position} is outside a snapshot of {len(self.manifest.tables)} tables")
@@ -99,25 +98,26 @@ class SnapshotSource:
 
 
 class SnapshotReceiver:
-    """Puts one snapshot together in `directory`, which is its own. To be used by one task at a time."""
+    """A receiver that assembles one snapshot in a dedicated directory. Use it from one task at a time."""
 
     def __init__(self, directory: Path, disk: DiskThread) -> None:
-        """Work on the disk is done on `disk`; nothing is done yet."""
+        """Create the receiver without doing any I/O. All later I/O runs on `disk`."""
         self._directory = directory
         self._disk = disk
         self._manifest: Manifest | None = None
         self._position = Position(0, 0)
         self._verified: Manifest | None = None
-        """The snapshot whose tables before `_position` are verified. They are not read again after a break: that can
-        take longer than a sender waits, so a large snapshot would never go on."""
+        """The snapshot whose tables before `_position` are verified. They are not reread after an interruption, because
+        that can exceed the sender's timeout, and a large transfer would then never resume.
+        """
         self._digest: hashlib.blake2b = new_digest()
-        """Of what is here of the table that `_position` is in."""
+        """The running digest of the table being received."""
 
     async def begin(self, manifest: Manifest) -> Position:
-        """Receive this snapshot, and go on if some of it is here already: from where on it is wanted.
+        """Start or resume receiving a snapshot, and return the position from which to send.
 
-        The parts of another one are removed. Raises `DiskFull`, before anything is removed or written, if there is not
-        the room for all of it; `DiskFailure`.
+        Files from any other snapshot are removed. Raises `DiskFull`, before changing anything, if the whole snapshot
+        won't fit. May raise `DiskFailure`.
         """
         if self._manifest is None or self._manifest.snapshot_id != manifest.snapshot_id:
             self._manifest = None
@@ -126,11 +126,11 @@ class SnapshotReceiver:
         return self._position
 
     async def write(self, chunk: Chunk) -> Position:
-        """Take in a chunk; from where on the snapshot is wanted now.
+        """Store a chunk, and return the next expected position.
 
-        A chunk that is not the next, or fails its checksum, changes nothing. Raises `SnapshotDamaged` if a table is not
-        what the manifest says: it is then wanted once more from its beginning, and the sender had better make another
-        snapshot. Raises `DiskFull` or `DiskFailure`; then `begin` must come next.
+        A chunk that is out of order or fails its checksum is ignored. Raises `SnapshotDamaged` if a table doesn't match
+        the manifest, in which case the sender should create a new snapshot. A table with a wrong digest is discarded
+        and must be resent. After `DiskFull` or `DiskFailure`, call `begin` again.
         """
         manifest = self._manifest
         ensure(manifest is not None, "received a chunk of a snapshot that has not begun")
@@ -146,19 +146,19 @@ class SnapshotReceiver:
 
     @property
     def is_complete(self) -> bool:
-        """Whether all of it is here, verified and fsynced."""
+        """Whether the whole snapshot is received, verified and fsynced."""
         return self._manifest is not None and self._position.table_number == len(self._manifest.tables)
 
     @property
     def received_bytes(self) -> int:
-        """How much is here of the snapshot that is being received; 0 if there is none."""
+        """Bytes received of the current snapshot, or 0 if there is none."""
         if self._manifest is None:
             return 0
         number, offset_bytes = self._position
         return sum(table.size_bytes for table in self._manifest.tables[:number]) + offset_bytes
 
     def take(self) -> Manifest:
-        """Hand over the snapshot, which is complete: what becomes of its files is the caller's from now on."""
+        """Return the completed snapshot's manifest, and transfer ownership of its files to the caller."""
         ensure(self.is_complete, "a snapshot that is not complete was taken")
         manifest, self._manifest, self._verified = self._manifest, None, None
         assert manifest is not None
@@ -181,7 +181,7 @@ class SnapshotReceiver:
         self._verified = manifest
 
     def _verified_position(self, manifest: Manifest, first: int) -> "tuple[Position, hashlib.blake2b]":
-        """How far what is here can be believed from table `first` on, and the digest of the incomplete table."""
+        """Verify the tables from `first` onward. Return the resume position and the partial table's digest."""
         for number, table in enumerate(manifest.tables[first:], first):
             path = table_path(self._directory, number)
             digest, size_bytes = _digest_of_file(path)
@@ -226,7 +226,7 @@ class SnapshotReceiver:
 
 
 def _digest_of_file(path: Path) -> "tuple[hashlib.blake2b, int]":
-    """The digest and the length of a file; that of an empty one if it isn't there."""
+    """Return a file's digest and size. A missing file counts as empty."""
     digest = new_digest()
     size_bytes = 0
     with disk_errors(path):

@@ -1,4 +1,4 @@
-"""Reads the raft log of a stopped node, and changes nothing in it."""
+"""Read-only access to the Raft log of a stopped node."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -33,7 +33,7 @@ class StoppedLog:
         return self.entries_after(self.first_index - 1)
 
     def entries_after(self, index: int) -> Iterator[Entry]:
-        """Yield all entries after `index`, committed or not. Raises `Corruption` unless the log goes on from there."""
+        """Yield all entries after `index`, committed or not. Raises `Corruption` unless the log continues there."""
         for found, encoded in self._segments.read(index + 1, self.last_index + 1):
             if found != index + 1:
                 break

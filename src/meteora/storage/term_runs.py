@@ -1,6 +1,6 @@
-"""Which term each entry of a log has, in a few words of memory for millions of entries.
+"""A run-length encoding of the terms of log entries, which stays tiny even for millions of entries.
 
-Terms never fall along a log and each lasts for many entries, so it is enough to know where each begins.
+Terms never decrease along a log and usually span many entries, so storing each term's first index is enough.
 """
 
 from bisect import bisect_left, bisect_right
@@ -12,10 +12,10 @@ from meteora.raft.errors import ensure
 class TermRuns:
     """The terms of the entries from `base_index` to `last_index`.
 
-    The base is the entry before the first that the log still has; (0, 0) before the first ever. Its term counts as a
-    run that begins there.
+    The base is the entry before the log's first entry, or (0, 0) in a log that starts at 1. Its term counts as a run
+    that starts there.
 
-    Invariant: terms and first indexes both rise strictly; the last run begins not after `last_index`.
+    Invariant: terms and first indexes both strictly increase, and the last run starts at or before `last_index`.
     """
 
     __slots__ = ("_first_indexes", "_terms", "last_index")
@@ -23,9 +23,9 @@ class TermRuns:
     def __init__(
         self, runs: Iterable[tuple[int, int]] = (), last_index: int = 0, base_index: int = 0, base_term: int = 0
     ) -> None:
-        """From the (term, first index) of each run, oldest first; that of the base's term may begin before the base.
+        """Build from (term, first index) pairs, oldest first. The base term's run may start before the base.
 
-        Raises `InvariantViolation` if they can't be.
+        Raises `InvariantViolation` if the arguments are inconsistent.
         """
         self._terms: list[int] = [base_term]
         self._first_indexes: list[int] = [base_index]
@@ -59,7 +59,7 @@ class TermRuns:
         return self._terms[0]
 
     def term(self, index: int) -> int:
-        """The term at `index`, from `base_index` to `last_index`. Raises `InvariantViolation` outside."""
+        """Return the term at `index`. Raises `InvariantViolation` outside `base_index` to `last_index`."""
         first_indexes = self._first_indexes
         is_known = first_indexes[0] <= index <= self.last_index
         ensure(is_known, "index {} is outside the log's range, {} to {}", index, first_indexes[0], self.last_index)
@@ -68,7 +68,7 @@ class TermRuns:
         return self._terms[bisect_right(first_indexes, index) - 1]
 
     def append(self, term: int) -> None:
-        """Note the term of the entry after the last. Raises `InvariantViolation` if it falls."""
+        """Record the term of the next entry. Raises `InvariantViolation` if the term decreases."""
         newest = self._terms[-1]
         ensure(term >= newest, "the term decreases from {} to {} after index {}", newest, term, self.last_index)
         self.last_index += 1
@@ -77,13 +77,13 @@ class TermRuns:
             self._first_indexes.append(self.last_index)
 
     def truncate(self, index: int) -> None:
-        """Forget the entries from `index` on, which is above the base."""
+        """Forget the entries from `index` onward. `index` must be above the base."""
         position = bisect_left(self._first_indexes, index)
         del self._terms[position:], self._first_indexes[position:]
         self.last_index = min(self.last_index, index - 1)
 
     def compact(self, index: int) -> None:
-        """Make the entry at `index` the base: forget all before it."""
+        """Make the entry at `index` the base, and forget all earlier entries."""
         ensure(
             self.base_index <= index <= self.last_index,
             f"can't compact at {index}: the log's range is {self.base_index} to {self.last_index}",

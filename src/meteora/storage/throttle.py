@@ -1,8 +1,8 @@
-"""Long work on a thread beside the event loop, in slices between which the loop runs, and that can be abandoned.
+"""Time slicing and cancellation for long-running threads that share the GIL with the event loop.
 
-A thread that computes holds the GIL until another one has waited for `sys.getswitchinterval()`, and so delays the loop
-by as much each time that it comes back from its selector or from a disk. So it must let go by itself, and sleep,
-because a GIL that is only let go is mostly taken back at once.
+A CPU-bound thread holds the GIL until another thread has waited for `sys.getswitchinterval()`. That delays the loop
+every time it returns from its selector or from disk I/O. The worker must therefore yield voluntarily. It sleeps,
+because a thread that merely releases the GIL usually reacquires it immediately.
 """
 
 import sys
@@ -13,31 +13,34 @@ from contextlib import contextmanager
 from typing import ClassVar, Final
 
 SLICE_SECONDS: Final = 0.0005
-"""How long the loop may be held up at a time."""
+"""Seconds for which background work may block the loop at a time."""
 
 PAUSE_SECONDS: Final = 0.0005
-"""At least half of the time is the loop's. If it has much to do, it gets more: the GIL comes back only when it waits,
-or after the switch interval."""
+"""Seconds to sleep between slices, which gives the loop at least half of the time. A busy loop gets more, because it
+releases the GIL only when it waits or after the switch interval.
+"""
 
 URGENT_SLICE_SECONDS: Final = 0.001
 URGENT_PAUSE_SECONDS: Final = 0.00005
-"""The same for work that requests wait for: long enough for the loop to take the GIL."""
+"""Slice and pause in seconds for work that requests wait for. The pause is just enough for the loop to get the GIL."""
 
 MAX_URGENT_SLICE_SECONDS: Final = 0.004
-"""Beside a busy loop a pause takes longer than it should. The next slice is then twice that pause: else the work would
-get little of the time. This is the limit for all urgent work together."""
+"""Maximum extended slice in seconds, shared by all urgent work. A busy loop prolongs a pause, so the next slice is
+extended to twice that pause to keep the work from starving.
+"""
 
 URGENT_SWITCH_SECONDS: Final = 0.006
-"""The least switch interval beside such work, so that it ends its slices by itself. With a node's usual interval a busy
-loop takes the GIL away at once, and the work spends most of its time waiting for a core."""
+"""Minimum GIL switch interval in seconds during urgent work, so that its slices aren't preempted. With a node's usual
+interval, a busy loop takes the GIL immediately, and the work spends most of its time waiting for a core.
+"""
 
 
 class Abandoned(Exception):
-    """The work was called off."""
+    """The work was cancelled."""
 
 
 class Throttle:
-    """Of one piece of work; `step` is called by the thread that does it, `abandon` by any."""
+    """The throttle for one job. The worker thread calls `step`, and any thread may call `abandon`."""
 
     _urgent_count: ClassVar[int] = 0
     _usual_switch_seconds: ClassVar[float] = 0
@@ -50,7 +53,7 @@ class Throttle:
 
     @contextmanager
     def hurried(self) -> Iterator[None]:
-        """Take more of the time, because requests wait for this work. Enter it on the loop, around the work."""
+        """Give the work more CPU time because requests are waiting for it. Enter this on the event loop."""
         self._slice_seconds, self._pause_seconds = URGENT_SLICE_SECONDS, URGENT_PAUSE_SECONDS
         self._max_slice_seconds = MAX_URGENT_SLICE_SECONDS
         if not Throttle._urgent_count:
@@ -62,11 +65,11 @@ class Throttle:
         finally:
             Throttle._urgent_count -= 1
             if not Throttle._urgent_count:
-                # Python cuts it to whole microseconds, and would lose one each time.
+                # Python truncates the interval to whole microseconds, and would otherwise lose one each time.
                 sys.setswitchinterval(Throttle._usual_switch_seconds + 1e-7)
 
     def step(self) -> None:
-        """To be called after each small part of the work: pauses if it is time to. Raises `Abandoned`."""
+        """Pause if the time slice is used up. Call this after each small unit of work. Raises `Abandoned`."""
         now = time.perf_counter()
         if self._pause_at is None and not self._abandoned.is_set():
             self._pause_at = now + self._slice_seconds
@@ -74,7 +77,7 @@ class Throttle:
             self.pause()
 
     def pause(self) -> None:
-        """Let others run now, as after a part that took long. Raises `Abandoned`."""
+        """Yield to other threads now, for example after a slow step. Raises `Abandoned`."""
         if self._abandoned.is_set():
             raise Abandoned
         began_at = time.perf_counter()
@@ -84,25 +87,25 @@ class Throttle:
         self._pause_at = now + max(self._slice_seconds, longer_seconds)
 
     def pause_while(self, holds: Callable[[], bool]) -> None:
-        """Let others run until a condition does not hold. Raises `Abandoned`."""
+        """Yield to other threads while `holds()` is true. Raises `Abandoned`."""
         while holds():
             self.pause()
 
     def abandon(self) -> None:
-        """Let the work end at its next step."""
+        """Cancel the work: its next pause raises `Abandoned`."""
         self._abandoned.set()
 
 
 class Unthrottled(Throttle):
-    """For who does such work where no loop runs: it goes on without a pause."""
+    """A throttle without time slicing, for use where no event loop is running."""
 
     def step(self) -> None:
-        """Nothing to wait for."""
+        """Do nothing."""
 
     def pause(self) -> None:
-        """Likewise."""
+        """Do nothing."""
 
     def pause_while(self, holds: Callable[[], bool]) -> None:
-        """Wait, because what it waits for takes time."""
+        """Sleep until `holds()` is false."""
         while holds():
             time.sleep(PAUSE_SECONDS)

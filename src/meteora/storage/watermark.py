@@ -1,15 +1,13 @@
-"""How much of a database was durable: what tells a torn tail from a lost one.
+"""The watermark: the number of the log's last durable write, which distinguishes a torn tail from data loss.
 
-After a crash the end of a write-ahead log may be unreadable. If nobody had been told that it was written, that is no
-loss; if somebody had, going on without it would break Raft's promise (Alagappan et al., "Protocol-Aware Recovery for
-Consensus-Based Storage", FAST 2018). RocksDB can't tell the two apart. So each write to the database carries its
-number, and beside the database stands the number of the latest that was fsynced: a log that now ends below it has lost
-what was acknowledged.
+After a crash, the tail of a write-ahead log may be unreadable. That is harmless if it was never acknowledged.
+Otherwise, continuing without it would violate Raft's safety (Alagappan et al., "Protocol-Aware Recovery for
+Consensus-Based Storage", FAST 2018). The log alone can't distinguish the two cases. So each write is numbered, and a
+separate file holds the number of the latest fsynced write. A log that ends below it has lost acknowledged data.
 
-Rule: the mark is written only after the fsync that it tells of, so it is never too high, and a refusal never a false
-alarm. It isn't fsynced itself, which would double the cost of every commit: after a kill it is exact; after a power
-loss it is as old as the kernel's write-back (some 30 seconds), and damage to what was written since looks like a torn
-tail.
+Rule: the watermark is written only after the fsync that it records, so it is never too high and causes no false alarms.
+It isn't fsynced itself, which would double the cost of every commit. After a kill it is exact. After a power loss it
+can lag by the kernel's writeback delay (about 30 seconds), and corruption of newer writes looks like a torn tail.
 """
 
 import os
@@ -32,12 +30,12 @@ _SIZE_BYTES = _MARK.size + _CHECKSUM.size
 
 
 class Watermark:
-    """The mark in the file at `path`."""
+    """An open watermark file."""
 
     def __init__(self, path: Path) -> None:
-        """Read the mark; a file that isn't there is made, with the mark 0, and so is its directory.
+        """Open and read the watermark. A missing file is created, along with its directory, and reads as 0.
 
-        Raises `Corruption` if the file is not a mark, `DiskFull` or `DiskFailure` if it can't be read or made.
+        Raises `Corruption` if the content is invalid, and `DiskFull` or `DiskFailure` on I/O errors.
         """
         self._path = path
         try:
@@ -53,8 +51,8 @@ class Watermark:
             raise
 
     def advance(self, number: int) -> None:
-        """Note that everything up to the write `number` is durable. Raises `DiskFull` or `DiskFailure`."""
-        # One write of less than a sector: it is there or it isn't.
+        """Record that all writes up to `number` are durable. Raises `DiskFull` or `DiskFailure`."""
+        # A write within one sector is atomic.
         try:
             os.pwrite(self._descriptor, _encode(number), 0)
         except OSError as error:
@@ -62,12 +60,12 @@ class Watermark:
         self.number = number
 
     def close(self) -> None:
-        """Let go of the file."""
+        """Close the file."""
         os.close(self._descriptor)
 
 
 def read_watermark(path: Path) -> int:
-    """The mark in the file at `path`, 0 if there is none; changes nothing. Raises `Corruption` or `DiskFailure`."""
+    """Return the watermark at `path`, or 0 if it is missing. Read-only. Raises `Corruption` or `DiskFailure`."""
     try:
         return _decode(path, path.read_bytes())
     except FileNotFoundError:
@@ -77,7 +75,7 @@ def read_watermark(path: Path) -> int:
 
 
 def _decode(path: Path, content: bytes) -> int:
-    # A power loss soon after the file was made leaves it empty, or without its content.
+    # A power loss soon after the file was created can leave it empty or zero-filled.
     if not content.strip(b"\0"):
         return 0
     if len(content) == _SIZE_BYTES:

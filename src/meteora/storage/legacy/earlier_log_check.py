@@ -1,6 +1,6 @@
-"""Checks the log of a stopped node of release 0.2.0 or earlier: each entry and record, and how they fit together.
+"""Verification of a stopped node's log from release 0.2.0 or earlier: entries, records and their consistency.
 
-Goes on after what is wrong, and writes nothing.
+The check continues after errors, and writes nothing.
 """
 
 from pathlib import Path
@@ -24,7 +24,7 @@ from meteora.storage.salvage import Salvage, Tell, salvaged
 
 
 def check_earlier_log(path: Path, tell: Tell) -> FoundLog:
-    """Tell what is wrong with the database in the directory `path`; what it holds."""
+    """Report any problems in the log database at `path`, and return its readable content."""
     found = FoundLog()
     with salvaged(path, RAFT_LOG, tell) as database:
         if database is not None:
@@ -42,7 +42,7 @@ class _Check:
         self._found = found
         self._write_number = 0
         self._newest = (0, 0)
-        """Index and term of the last whole entry."""
+        """Index of the last entry read, and term of the last intact entry."""
 
     def _wrong(self, what: str) -> None:
         self._tell(f"{self._path}: {what}")
@@ -99,7 +99,7 @@ class _Check:
 
 
 def _place(key: bytes) -> str:
-    """Where a pair is, for people."""
+    """Describe a key for error messages."""
     if key[:1] == b"e" and len(key) == len(entry_key(0)):
         return f"entry {key_number(key)}"
     return f"key {key!r}"

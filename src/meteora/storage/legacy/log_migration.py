@@ -1,17 +1,17 @@
-"""Moves the log of releases up to 0.2.0, which is a RocksDB database in `raft/`, to segments beside it.
+"""Migration of the log of releases up to 0.2.0, a RocksDB database in `raft/`, to segments in that directory.
 
-The steps, and what a crash after each of them leaves:
+The steps, and the effect of a crash after each:
 
-1. The identity says that the directory has a newer format: older releases refuse it, and say why.
-2. Segments are written and fsynced, with all entries and the hard state. The database is only read, and is still the
-   log: the next start removes these segments, and begins again.
-3. The database's file CURRENT is removed, durably. From here on the segments are the log.
-4. The other files of the database are removed. The next start removes those that are left.
+1. The identity records the newer format. Older releases now reject the directory with a clear error.
+2. All entries and the hard state are written to segments and fsynced. The database is unchanged and still
+   authoritative: the next start removes these segments and starts over.
+3. The database's CURRENT file is durably removed. The segments are now authoritative.
+4. The other database files are removed. The next start removes any leftovers.
 
-Writes keep their numbers, so the watermark is right before and after.
+Write numbering continues from the database, so the watermark is valid throughout.
 
-`move_log_back` does the same the other way round: a database is made in a folder of its own, CURRENT is the last of its
-files that is moved up, and the identity comes at the very end. A start before that moves the log to segments again.
+`move_log_back` does the reverse. It builds a database in a staging directory, moves its files up with CURRENT last, and
+finally updates the identity. A node that starts before that migrates the log to segments again.
 """
 
 import secrets
@@ -48,7 +48,7 @@ from meteora.storage.watermark import read_watermark
 _WORKSHOP: Final = "unfinished-database"
 
 _BATCH_BYTES: Final = 1024 * 1024
-"""A write ends with the entry that reaches this."""
+"""Target bytes per write. The entry that reaches this size is the last in its write."""
 
 _DATABASE_FILES: Final = (
     "*.log",
@@ -61,18 +61,18 @@ _DATABASE_FILES: Final = (
     "IDENTITY",
     "rocksdict-*",
 )
-"""All but CURRENT, without which a directory has no database."""
+"""Globs for all database files except CURRENT, whose presence determines whether a database exists."""
 
 
 def has_log(path: Path) -> bool:
-    """Return whether a log was ever made in the directory `path`, in any format."""
+    """Return whether the directory `path` contains a log in either format."""
     return is_database(path) or has_segments(path)
 
 
 def migrate_log(directory: DataDirectory) -> bool:
-    """Bring the log of a data directory to the format of this release, and return whether there was an older one.
+    """Migrate a data directory's log to the current format, and return whether it was in the old format.
 
-    Blocks. Raises `Corruption` if the old log is not whole; `DiskFull` or `DiskFailure`. Then it is kept.
+    Blocks. Raises `Corruption` if the old log is corrupt, `DiskFull` or `DiskFailure`. An error loses no data.
     """
     path = directory.raft_path
     has_database = is_database(path)
@@ -88,9 +88,9 @@ def migrate_log(directory: DataDirectory) -> bool:
 
 
 def move_log_back(directory: DataDirectory) -> None:
-    """Bring the log of a data directory to the format of release 0.2.0.
+    """Convert a data directory's log to the format of release 0.2.0.
 
-    Blocks. Raises `Corruption` if the log is not whole; `DiskFull` or `DiskFailure`. Then it is kept.
+    Blocks. Raises `Corruption` if the log is corrupt, `DiskFull` or `DiskFailure`. An error loses no data.
     """
     path = directory.raft_path
     if not is_database(path):
@@ -111,7 +111,7 @@ def move_log_back(directory: DataDirectory) -> None:
 
 
 def _copy_back(path: Path, staging: Path) -> None:
-    """Make a database with all that the segments have."""
+    """Copy the log from the segments to a new database in `staging`."""
     segments = Segments(SegmentFolder(path, read_only=True), opening=0)
     try:
         segments.load(read_watermark(path / "watermark"))
@@ -129,7 +129,7 @@ def _copy_back(path: Path, staging: Path) -> None:
 
 
 def _records(path: Path, segments: Segments) -> Iterator[tuple[bytes, bytes]]:
-    """Return the records of a log, with their keys. Raises `Corruption` if an entry is missing."""
+    """Yield the (key, record) pairs that represent the log. Raises `Corruption` if an entry is missing."""
     state = segments.state
     last_index, term = state.base
     for index, encoded in segments.read(last_index + 1, state.last_index + 1):
@@ -147,9 +147,9 @@ def _records(path: Path, segments: Segments) -> Iterator[tuple[bytes, bytes]]:
 
 
 def _copy(path: Path) -> None:
-    """Write segments with all that the database has, in place of those that a crash has left."""
+    """Copy the log from the database to new segments, replacing any left by a crash."""
     folder = SegmentFolder(path)
-    # Read only: otherwise RocksDB cuts its log at the first record that it can't read.
+    # Open read-only, or RocksDB would truncate its write-ahead log at the first unreadable record.
     database = Rocks(path, RAFT_LOG, read_only=True)
     try:
         write_number, state = _read_state(path, database)
@@ -187,7 +187,7 @@ def _read_state(path: Path, database: Rocks) -> tuple[int, LogState]:
 
 
 def _frames(path: Path, database: Rocks, state: LogState) -> Iterator[tuple[LogState, Sequence[Entry]]]:
-    """Return the writes that lead to the log in the database. Only the last one has its commit index."""
+    """Yield the writes that reproduce the database's log. Only the last one carries the real commit index."""
     begun = state._replace(last_index=state.base.index, hard_state=state.hard_state._replace(commit=state.base.index))
     batch: list[Entry] = []
     size_bytes = 0
@@ -201,7 +201,7 @@ def _frames(path: Path, database: Rocks, state: LogState) -> Iterator[tuple[LogS
 
 
 def _entries(path: Path, database: Rocks, state: LogState) -> Iterator[Entry]:
-    """Return all entries after the base. Raises `Corruption` if one is missing or not what it should be."""
+    """Yield all entries after the base. Raises `Corruption` if one is missing or invalid."""
     index, term = state.base
     for key, encoded in database.scan(entry_key(index + 1), entry_key(state.last_index + 1), fills_cache=False):
         index += 1

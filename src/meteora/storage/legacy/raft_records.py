@@ -1,18 +1,18 @@
-"""The keys and records of the log of releases up to 0.2.0, a RocksDB database in `raft/`.
+"""The log format of releases up to 0.2.0: keys and records in a RocksDB database in `raft/`.
 
-All of the format is in this file. `meteora.storage.legacy.log_migration` moves such a log to segments.
+This file defines the entire format. `meteora.storage.legacy.log_migration` converts such a log to segments.
 
     "e" index  ->  the entry, as `meteora.raft.entry` encodes it
     "t" term   ->  the index of the first entry of that term, if it has any after the base
-    "h"        ->  the number of the write, the last index after it, term, vote, commit, base; part of every write
-    "s"        ->  the name of the directory with the state that this log continues; none while that is the first one
+    "h"        ->  write number, last index, term, vote, commit, base; part of every write
+    "s"        ->  the name of the log's state directory; absent for the initial `kv`
 
-The base is the index and term of the entry before the first: (0, 0) until the log is cut or replaced. A run of the
-base's own term may still say where that term began, at or before the base.
+The base is the index and term of the entry before the first: (0, 0) until the log is compacted or reset. The "t" record
+for the base's term may still hold an index at or before the base.
 
-Numbers are 64 bits, big-endian, so that keys sort as their numbers do. Records begin with a version and end with a
-CRC-32 of all before it and of the key, so that neither a changed nor a misplaced one is believed. Version 1 of "h" had
-no base; it is still read.
+Numbers are 64-bit big-endian, so keys sort numerically. Records start with a version, and end with a CRC-32 over the
+key and the preceding bytes, which detects both altered and misplaced records. Version 1 of "h" had no base, and is
+still readable.
 """
 
 import struct
@@ -38,21 +38,21 @@ _LOG_STATE = struct.Struct(">BQQQQQQQ")
 
 
 class MalformedRecord(Exception):
-    """A key or a record that no release writes, or that is not where it belongs."""
+    """An invalid or misplaced key or record."""
 
 
 def entry_key(index: int) -> bytes:
-    """Where the entry at `index` is."""
+    """Return the key of the entry at `index`."""
     return b"e" + _NUMBER.pack(index)
 
 
 def term_run_key(term: int) -> bytes:
-    """Where the first index of `term` is."""
+    """Return the key that stores the first index of `term`."""
     return b"t" + _NUMBER.pack(term)
 
 
 def key_number(key: bytes) -> int:
-    """The index or term in a key. Raises `MalformedRecord` if it can't hold one."""
+    """Return the index or term in a key. Raises `MalformedRecord` if the key has the wrong length."""
     if len(key) != 1 + _NUMBER.size:
         raise MalformedRecord(f"{key!r} is not a valid raft log key")
     (number,) = _NUMBER.unpack_from(key, 1)
@@ -60,24 +60,24 @@ def key_number(key: bytes) -> int:
 
 
 def encode_term_run(term: int, first_index: int) -> bytes:
-    """The record under `term_run_key(term)`."""
+    """Return the record to store under `term_run_key(term)`."""
     return _sealed(term_run_key(term), _TERM_RUN.pack(RECORD_VERSION, first_index))
 
 
 def decode_term_run(key: bytes, record: bytes) -> tuple[int, int]:
-    """The (term, first index) in a pair. Raises `MalformedRecord`."""
+    """Return the (term, first index) from a key and its record. Raises `MalformedRecord`."""
     _, first_index = _TERM_RUN.unpack(_unsealed(key, record, _TERM_RUN.size))
     return key_number(key), first_index
 
 
 def encode_log_state(write_number: int, state: LogState) -> bytes:
-    """The record under `LOG_STATE_KEY`."""
+    """Return the record to store under `LOG_STATE_KEY`."""
     last_index, hard_state, base, _ = state
     return _sealed(LOG_STATE_KEY, _LOG_STATE.pack(LOG_STATE_VERSION, write_number, last_index, *hard_state, *base))
 
 
 def decode_log_state(record: bytes | None) -> tuple[int, LogState]:
-    """The number of the latest write, and the state in a record; 0 and that of an empty log if there is none.
+    """Return the write number and log state in `record`, or 0 and an empty state if it is None.
 
     Raises `MalformedRecord`.
     """
@@ -93,12 +93,12 @@ def decode_log_state(record: bytes | None) -> tuple[int, LogState]:
 
 
 def encode_state_directory(name: str) -> bytes:
-    """The record under `STATE_DIRECTORY_KEY`."""
+    """Return the record to store under `STATE_DIRECTORY_KEY`."""
     return _sealed(STATE_DIRECTORY_KEY, bytes([RECORD_VERSION]) + name.encode("ascii"))
 
 
 def decode_state_directory(record: bytes | None) -> str | None:
-    """The name in a record; None if there is none. Raises `MalformedRecord`."""
+    """Return the directory name in `record`, or None if there is no record. Raises `MalformedRecord`."""
     if record is None:
         return None
     name = _unsealed(STATE_DIRECTORY_KEY, record, len(record) - _CHECKSUM.size)[1:]
