@@ -129,7 +129,7 @@ def _migrate(lock: DirectoryLock) -> None:
         if is_half_moved(root):
             raise two_stores_error(root)
         # Startup either rejects the two stores, or resumes an in-place migration begun by an earlier release.
-        _warn_of_flat_store("member/ contains etcd data", "restart the node once it is serving")
+        _warn_of_flat_store("member/ contains etcd data", "restart the node once it serves")
         return
     if is_half_moved(root) and not etcd_files.can_rename(root, root / NESTED):
         rest = ", ".join(each.name for each in member_files(root))
