@@ -119,7 +119,7 @@ class Administration:
         Raises `Unauthenticated`; `ChangeRefused` if users are not enabled; `Overloaded`; else as `_change`.
         """
         if len(name) > MAX_NAME_CHARACTERS:
-            raise InvalidRequest(f"a name has at most {MAX_NAME_CHARACTERS} characters")
+            raise InvalidRequest(f"a name may have at most {MAX_NAME_CHARACTERS} characters")
         self.logins.check(name, address)
         await self._node.catch_up(deadline)
         _ensure_enabled(self._node.users)
@@ -186,17 +186,18 @@ class Administration:
             if root is None or not has_user or ROOT not in root.roles:
                 raise UsersChangeRefused(
                     Obstacle.ROOT_LACKS_ROLE if has_user else Obstacle.NO_ROOT_USER,
-                    f"there must be a user root with a password and the role root: {_HOW_TO_ENABLE}",
+                    "there must be a user root with the role root, and with a password unless the nodes run with "
+                    f"--cert-users: {_HOW_TO_ENABLE}",
                 )
             return Change(users.revision, enabled=True, secret=secrets.token_bytes(SECRET_BYTES))
 
         await self._change(change, call)
-        _log.info("users were enabled")
+        _log.info("authentication enabled")
 
     async def disable(self, call: Asked) -> None:
         """Let everybody in again. All tokens end. Raises as `_change`."""
         await self._change(lambda users: Change(users.revision, enabled=False), call)
-        _log.info("users were disabled")
+        _log.info("authentication disabled")
 
     # Users
 
@@ -204,12 +205,14 @@ class Administration:
         """Add a user; without a password it can't log in. Raises as `_change`."""
         _check_name(name)
         if ":" in name:
-            raise InvalidRequest("a user's name has no colon: commands would take what follows for a password")
+            raise InvalidRequest(
+                "a user name can't contain a colon: commands would read the text after it as a password"
+            )
         password_hash = await self._hash(password) if password else ""
 
         def change(users: Users) -> Change:
             if name in users.users:
-                raise UsersChangeRefused(Obstacle.USER_EXISTS, f"there is a user {name!r} already")
+                raise UsersChangeRefused(Obstacle.USER_EXISTS, f"user {name!r} already exists")
             _check_count("users", users.users)
             return Change(users.revision, users={name: User(password_hash)})
 
@@ -286,7 +289,7 @@ class Administration:
 
         def change(users: Users) -> Change:
             if (role == ROOT and not takes_root) or role in users.roles:
-                raise UsersChangeRefused(Obstacle.ROLE_EXISTS, f"there is a role {role!r} already")
+                raise UsersChangeRefused(Obstacle.ROLE_EXISTS, f"role {role!r} already exists")
             _check_count("roles", users.roles)
             return Change(users.revision, roles={role: Role()})
 
@@ -311,7 +314,7 @@ class Administration:
         def change(users: Users) -> Change:
             others = [each for each in _role(users, role).permissions if each[1:] != permission[1:]]
             if len(others) >= MAX_PERMISSIONS:
-                raise UsersChangeRefused(Obstacle.TOO_MANY, f"a role has at most {MAX_PERMISSIONS} permissions")
+                raise UsersChangeRefused(Obstacle.TOO_MANY, f"a role may have at most {MAX_PERMISSIONS} permissions")
             return Change(users.revision, roles={role: Role((*others, permission))})
 
         await self._change(change, call)
@@ -343,7 +346,8 @@ class Administration:
 def _ensure_enabled(users: Users) -> None:
     if not users.is_enabled:
         raise UsersChangeRefused(
-            Obstacle.DISABLED, "users are not enabled: nobody needs to log in (meteora auth enable)"
+            Obstacle.DISABLED,
+            "authentication is not enabled, so no login is needed (to enable it: meteora auth enable)",
         )
 
 
@@ -372,7 +376,8 @@ def _keep_root(users: Users, name: str) -> None:
 
 def _root_is_needed() -> UsersChangeRefused:
     return UsersChangeRefused(
-        Obstacle.ROOT_IS_NEEDED, "user root is needed while users are enabled: meteora auth disable comes first"
+        Obstacle.ROOT_IS_NEEDED,
+        "user root is needed, with the role root, while authentication is enabled: run meteora auth disable first",
     )
 
 
@@ -391,21 +396,19 @@ def _spare_tokens(tokens: Mapping[bytes, Token]) -> list[bytes]:
 
 def _check_name(name: str) -> None:
     if not 1 <= len(name) <= MAX_NAME_CHARACTERS or not name.isprintable():
-        raise InvalidRequest(f"a name has 1 to {MAX_NAME_CHARACTERS} characters that can be printed")
+        raise InvalidRequest(f"a name must have 1 to {MAX_NAME_CHARACTERS} printable characters")
 
 
 def _check_count(what: str, present: Mapping[str, object]) -> None:
     if len(present) >= MAX_NAMES:
-        raise UsersChangeRefused(
-            Obstacle.TOO_MANY, f"there are {MAX_NAMES} {what} already, and that is as many as there may be"
-        )
+        raise UsersChangeRefused(Obstacle.TOO_MANY, f"the cluster has reached the limit of {MAX_NAMES} {what}")
 
 
 def _check_permission(permission: Permission) -> None:
     _, key, end = permission
     if max(len(key), len(end)) > MAX_KEY_BYTES:
-        raise InvalidRequest(f"keys, and so the ends of a range, have at most {MAX_KEY_BYTES} bytes")
+        raise InvalidRequest(f"a key or a range end may have at most {MAX_KEY_BYTES} bytes")
     if not key and not end:
-        raise InvalidRequest("a permission needs a key: with --prefix and an empty one it is for all keys")
+        raise InvalidRequest("a permission needs a key: for all keys, use --prefix with an empty key")
     if end and end != FROM_KEY and end <= key:
         raise InvalidRequest("the range is empty: its end comes at or before its key")

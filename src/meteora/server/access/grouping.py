@@ -172,4 +172,4 @@ async def write_change(node: Node, change: Change, deadline: float) -> None:
     """Write a change. Raises as `Node.change_users`."""
     if await node.change_users(change, deadline) is None and not node.users.has(change):
         # The node has no result, because a snapshot contained the entry, and maybe later changes.
-        raise OutcomeUnknown("the change may have been made, and something after it: look at what is there")
+        raise OutcomeUnknown("the change may have been made and then overwritten: check the current users and roles")

@@ -138,7 +138,7 @@ class Passwords:
 
     async def _in_turn(self, work: Callable[[], Awaitable[T]]) -> T:
         if len(self._waiting) >= MAX_WAITING:
-            raise Overloaded(f"{MAX_WAITING} passwords wait to be checked already: try again later")
+            raise Overloaded(f"{MAX_WAITING} passwords are already waiting to be checked: try again later")
         result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
         self._waiting[result] = work
         if self._worker is None or self._worker.done():
@@ -171,4 +171,4 @@ async def _settle(result: asyncio.Future[T], work: Callable[[], Awaitable[T]]) -
 
 def _check_length(password: str) -> None:
     if len(password.encode()) > MAX_PASSWORD_BYTES:
-        raise InvalidRequest(f"a password has at most {MAX_PASSWORD_BYTES} bytes")
+        raise InvalidRequest(f"a password may have at most {MAX_PASSWORD_BYTES} bytes")

@@ -38,7 +38,10 @@ class Conversation(Duplex):
         self._token = request.using_token()
         await self.begin()
         self._has_begun = True
-        ensure(request.is_identified or request.rpc.needs is not Needs.KEYS, "a stream does not ask who calls")
+        ensure(
+            request.is_identified or request.rpc.needs is not Needs.KEYS,
+            "a stream opened without identifying its caller",
+        )
 
     def close(self, error: BaseException | None) -> None:
         """Pass the call's record to the journal, and raise the status of its error."""

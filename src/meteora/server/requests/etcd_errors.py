@@ -52,7 +52,7 @@ class Reason(Enum):
     LEASE_EXISTS = (_Code.FAILED_PRECONDITION, "lease already exists")
     TTL_TOO_LARGE = (_Code.OUT_OF_RANGE, "too large lease TTL")
     NOT_CAPABLE = (_Code.FAILED_PRECONDITION, "not capable")
-    STREAM_OPTIONS = (_Code.UNIMPLEMENTED, "range stream takes no other order than that of keys, and no filters")
+    STREAM_OPTIONS = (_Code.UNIMPLEMENTED, "range stream supports only ascending key order and no filters")
     INVALID_MEMBER_URLS = (_Code.INVALID_ARGUMENT, "given member URLs are invalid")
     MEMBER_URLS_EXIST = (_Code.FAILED_PRECONDITION, "Peer URLs already exists")
     MEMBER_RUNS = (
@@ -89,7 +89,7 @@ class Reason(Enum):
     # etcd has no such limits.
     TOO_COSTLY = (
         _Code.INVALID_ARGUMENT,
-        f"a transaction compares no further range after {MAX_KEYS} keys, and compares or keeps at most "
+        f"a transaction may not start another range compare after {MAX_KEYS} keys, or compare or keep more than "
         f"{MAX_VALUES_BYTES} bytes of values: split it",
     )
 

@@ -27,7 +27,7 @@ class FastEntry:
         request.size_bytes = len(encoded)
         try:
             response = await self._handler(encoded, request)
-            ensure(request.is_identified, "a handler answers without asking who calls")
+            ensure(request.is_identified, "a handler responded without identifying its caller")
         except (Exception, asyncio.CancelledError) as error:
             request.end(error, 0)
             self._rpc.raise_status(error, metadata)

@@ -46,8 +46,10 @@ _log = get_logger("users")
 
 _BEARER: Final = "bearer "
 
-_NEEDS_LOGIN: Final = "users are enabled, and this request is not logged in: give a name and a password (--user)"
-_NOT_VALID: Final = "the token is not valid, or not any more: log in again"
+_NEEDS_LOGIN: Final = (
+    "authentication is enabled, and the client is not logged in: give a user name and a password (--user)"
+)
+_NOT_VALID: Final = "the token is not valid or has expired: log in again"
 
 _VERBS: Final = {Access.READ: "read", Access.WRITE: "write", Access.READWRITE: "read and write"}
 
@@ -144,7 +146,7 @@ class Gate:
         caller = self.identify(credential)
         if not caller.may(access, key, range_end):
             which = "these keys" if range_end else "this key"
-            raise self.refusal(caller, credential, f"may not {_VERBS[access]} {which}: no role of it permits that")
+            raise self.refusal(caller, credential, f"may not {_VERBS[access]} {which}: no role permits it")
 
     def ensure_root(self, caller: Caller, credential: Credential) -> None:
         """Raise `Unauthenticated` or `PermissionDenied` unless the caller may do everything."""

@@ -16,16 +16,17 @@ class Limits:
     def check_key(self, key: bytes) -> None:
         """Raise `InvalidRequest` for a key that is empty or too long."""
         if not 1 <= len(key) <= MAX_KEY_BYTES:
-            raise InvalidRequest(f"a key has 1 to {MAX_KEY_BYTES} bytes, this one has {len(key)}")
+            raise InvalidRequest(f"a key must have 1 to {MAX_KEY_BYTES} bytes, this one has {len(key)}")
 
     def check_value(self, value: bytes) -> None:
         """Raise `InvalidRequest` for a value that is too long."""
         if len(value) > self.max_value_bytes:
             raise InvalidRequest(
-                f"a value has at most {self.max_value_bytes} bytes (--max-request-bytes), this one has {len(value)}"
+                f"a value may have at most {self.max_value_bytes} bytes (--max-request-bytes), this one has "
+                f"{len(value)}"
             )
 
     def check_batch(self, count: int) -> None:
         """Raise `InvalidRequest` for a batch of too many operations."""
         if count > MAX_BATCH_OPERATIONS:
-            raise InvalidRequest(f"a batch has at most {MAX_BATCH_OPERATIONS} operations, this one has {count}")
+            raise InvalidRequest(f"a batch may have at most {MAX_BATCH_OPERATIONS} operations, this one has {count}")

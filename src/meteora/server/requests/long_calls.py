@@ -46,7 +46,7 @@ class Slots:
             limit, reserve = ceil(self._share * count), 0 if scope is own else int(RESERVE * count)
             if not is_admitted(limit, counts.get(scope, 0) + 1, counts.get(own, 0), reserve):
                 where = scope if isinstance(scope, str) else f"on the connection from {peer_text(scope)}"
-                reason = f"{counts.get(scope, 0)} watches and other long calls {where} are the limit: end some"
+                reason = f"reached the limit of {counts.get(scope, 0)} watches and other long calls {where}: close some"
                 raise aborted(grpc.StatusCode.RESOURCE_EXHAUSTED, reason, NOT_APPLIED_METADATA)
         for scope, _ in self._limits:
             counts[scope] = counts.get(scope, 0) + 1

@@ -261,7 +261,7 @@ METHODS: Final[Mapping[str, Rpc]] = {f"/{rpc.name}": rpc for rpc in _ROWS}
 def rpc_of(service: str, method: str) -> Rpc:
     """Return the row of a method. Raises `InvariantViolation` if it has none."""
     path = f"/{service}/{method}"
-    ensure(path in METHODS, f"no rule says what {path} needs of its callers")
+    ensure(path in METHODS, f"{path} has no row in the method table")
     return METHODS[path]
 
 

@@ -28,7 +28,9 @@ class Places:
         """Hold a place while a block runs. Raises `Overloaded`. Without auth, all callers count as one root."""
         user, is_other = caller.user, int(not caller.may_everything)
         if self._of_users[user] >= self._each or (is_other and self._of_others >= self._total):
-            raise Overloaded(f"this node serves {self._work} to too many callers already: end one, or wait")
+            raise Overloaded(
+                f"this node is already running {self._work} for too many callers: cancel one call, or wait"
+            )
         self._of_users[user] += 1
         self._of_others += is_other
         try:

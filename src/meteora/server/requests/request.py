@@ -183,7 +183,7 @@ class Request(Record):
         try:
             self.recheck()
         except (Unauthenticated, PermissionDenied):
-            lost = "the write may be applied, but its caller lost the right to the response while it waited"
+            lost = "the write may be applied, but the caller lost permission to see the response while it waited"
             raise OutcomeUnknown(lost) from None
 
     def ensure_allowed(self) -> None:
@@ -198,7 +198,7 @@ class Request(Record):
         """Raise the same unless the caller may do everything, or asks about what is its own."""
         caller = self.caller()
         if not (caller.may_everything or (caller.kind is Kind.USER and is_own(caller))):
-            raise self._policy.gate.refusal(caller, self._credential, "may look at itself and its own roles only")
+            raise self._policy.gate.refusal(caller, self._credential, "may view only its own account and roles")
 
     async def ensure_root(self) -> None:
         """Raise as `admit` unless the caller has the role root: for a method of which only some requests need it."""
@@ -392,7 +392,7 @@ class Request(Record):
         if self.wants_leader and not node.leader_id:
             has_leader = await node.leadership.wait_for_leader(min(self.deadline, node.watches.leaderless_at))
             if not has_leader:
-                raise NotApplied("no leader, and the caller asks for one: nothing was done")
+                raise NotApplied("no leader, and the caller requires one: nothing was done")
 
     async def identify(self) -> None:
         """Wait until this node knows the caller, so that `ensure_may` judges it rightly.

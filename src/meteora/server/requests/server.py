@@ -117,7 +117,10 @@ class PolicyServer:
         behaviour: Any = handler.unary_unary or handler.unary_stream or handler.stream_unary or handler.stream_stream
 
         def ensure_asked(request: Request) -> None:
-            ensure(needs is not Needs.KEYS or request.is_identified, f"{rpc.method} answers without asking who calls")
+            ensure(
+                needs is not Needs.KEYS or request.is_identified,
+                f"{rpc.method} responded without identifying its caller",
+            )
 
         async def answer(message: Any, call: ServerCall) -> Any:
             with self._request(rpc, message, call) as request:

@@ -156,7 +156,9 @@ class _ReadTime:
         now = thread_time()
         self._until = self._until or now + MAX_READ_SECONDS
         if now > self._until:
-            raise TooCostly(f"a transaction reads no further range after {MAX_READ_SECONDS:g} s of work: split it")
+            raise TooCostly(
+                f"the transaction's range reads took more than {MAX_READ_SECONDS:g} s of CPU time: split it"
+            )
 
 
 class _ChangedLater:
@@ -281,7 +283,7 @@ class _Answering:
 
     def _ensure_history(self, revision: int) -> None:
         if revision < self._revisions.compacted:
-            gone = "the write was applied, and the history that its response needs is gone: read the keys"
+            gone = "the write was applied, but the history that its response needs has been compacted: read the keys"
             raise OutcomeUnknown(gone)
 
 

@@ -157,5 +157,5 @@ def _addition(kind: "raft_pb2.ConfChangeType", node_id: int, address: common_pb2
 
 def _unhealthy(refusal: ChangeRefused) -> EtcdError:
     """Return etcd's error for a change that would leave too few voters. The reason in full is for the log."""
-    _log.warning("refused a change of the members", cause=str(refusal))
+    _log.warning("membership change refused", cause=str(refusal))
     return EtcdError(Reason.UNHEALTHY)

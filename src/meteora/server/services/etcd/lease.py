@@ -92,7 +92,7 @@ class LeaseService:
         read = partial(self._read_one, lease, message.keys)
         found, revision = await read_as(self._node, permissions, read, request.deadline, request.client)
         if found is None:
-            raise permissions.refusal("may not see this lease: no role of it permits reading all its keys")
+            raise permissions.refusal("may not see this lease: no role permits reading all its keys")
         times, keys = found
         if seconds == GONE or times is None:
             response = rpc_pb2.LeaseTimeToLiveResponse(ID=lease, TTL=GONE)

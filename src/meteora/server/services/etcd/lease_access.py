@@ -22,7 +22,7 @@ from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import Put, Transaction, parts_of
 from meteora.state.keyspace.views import QueryView
 
-_REFUSAL: Final = "may not use this lease: no role of it permits writing all its keys"
+_REFUSAL: Final = "may not use this lease: no role permits writing all its keys"
 
 _T = TypeVar("_T")
 

@@ -23,7 +23,7 @@ class _Senders:
         self.calls: list[Call] = []
 
     def let_go(self) -> None:
-        reason = f"long events that wait for clients exceed {MAX_BYTES} bytes: watch again"
+        reason = f"large events waiting to be sent to clients exceed {MAX_BYTES} bytes: watch again"
         while self.calls:
             self.calls.pop().interrupt(CallFailed(StatusCode.UNAVAILABLE, reason))
 

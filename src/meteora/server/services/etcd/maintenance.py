@@ -96,7 +96,7 @@ class MaintenanceService:
 
     async def _set_alarm(self, alarm: rpc_pb2.AlarmMember, request: Request, *, is_raised: bool) -> None:
         if is_raised and len(self._node.disk_space.alarms) >= MAX_ALARMS:
-            raise TooCostly(f"a cluster has at most {MAX_ALARMS} alarms: disarm some")
+            raise TooCostly(f"the cluster has reached the limit of {MAX_ALARMS} alarms: disarm some")
         if alarm.alarm == rpc_pb2.NOSPACE:
             await self._node.raised_alarms.change(AlarmChange(alarm.memberID, is_raised), request.deadline)
         elif is_raised:

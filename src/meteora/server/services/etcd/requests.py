@@ -224,7 +224,7 @@ def _whole_transaction(fields: Fields, max_operations: int) -> Transaction:
     parser = _TransactionParser()
     transaction = parser.transaction(fields, max_operations)
     if parser.parts + parser.extra_parts > MAX_RANGES and len(Reach(transaction).ranges) > MAX_RANGES:
-        raise TooCostly(f"too many operations in txn request: at most {MAX_RANGES} compare or delete a range")
+        raise TooCostly(f"too many operations in txn request: at most {MAX_RANGES} may compare or delete a range")
     if may_change_twice(transaction):
         raise EtcdError(Reason.DUPLICATE_KEY)
     return transaction
@@ -256,7 +256,9 @@ class _TransactionParser:
             else:
                 self.parts += 1
         if self.parts > MAX_PARTS:
-            raise TooCostly(f"too many operations in txn request: at most {MAX_PARTS} with nested ones and compares")
+            raise TooCostly(
+                f"too many operations in txn request: at most {MAX_PARTS}, including nested operations and compares"
+            )
         left = min(max_operations - longest, MAX_OPERATIONS - 1)
         return _new(
             Transaction,

@@ -175,7 +175,7 @@ class AuthService:
         """Give a role access to keys."""
         access = _ACCESS.get(message.permission.type)
         if access is None:
-            raise InvalidRequest(f"a permission of type {message.permission.type} is none")
+            raise InvalidRequest(f"unknown permission type {message.permission.type}")
         permission = Permission(access, message.permission.key, message.permission.range_end)
         work = self._administration.grant_permission(message.role, permission, request)
         return await self._done(work)

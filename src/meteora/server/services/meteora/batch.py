@@ -135,7 +135,7 @@ class _Batch:
             case "delete":
                 return self._queue_delete(write_of(operation.delete, is_put=False))
         self._request.verb, self._request.subject = "get", None
-        raise InvalidRequest("an operation is a get, a put or a delete; this one is empty, or of a later release")
+        raise InvalidRequest("an operation must be a get, a put or a delete; this one is empty or from a later release")
 
     def _queue_write(self, write: Write) -> _Queued | kv_pb2.Result:
         note_write(self._request, write)

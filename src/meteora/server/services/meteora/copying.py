@@ -10,7 +10,7 @@ from meteora.state.keyspace.effects import Refusal
 from meteora.state.keyspace.transaction import Delete, Put, Transaction
 
 _WHY_NOT: Final = {
-    Refusal.OTHER_REVISION: "only an empty cluster can become a copy, as long as no other program writes to it",
+    Refusal.OTHER_REVISION: "only an empty cluster can become a copy, and no other program may write to it",
     Refusal.NO_LEASE: "a key has a lease that this cluster does not have",
 }
 
@@ -33,14 +33,14 @@ def _keys(request: copy_pb2.CopyReq) -> CopiedKeys:
 
 def _revisions(request: copy_pb2.CopyReq) -> CopiedRevisions:
     if request.keys:
-        raise InvalidRequest("keys and events are copied by calls of their own")
+        raise InvalidRequest("keys and events must be copied in separate calls")
     revisions = [
         (revision, Transaction((), tuple(map(_change, events)), ()))
         for revision, events in groupby(request.events, lambda event: event.kv.mod_revision)
     ]
     first_revision = revisions[0][0]
     if [revision for revision, _ in revisions] != list(range(first_revision, first_revision + len(revisions))):
-        raise InvalidRequest("revisions are missing between those of the events")
+        raise InvalidRequest("the events must have consecutive revisions")
     return CopiedRevisions(first_revision, tuple(transaction for _, transaction in revisions))
 
 

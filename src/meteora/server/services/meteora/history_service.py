@@ -50,7 +50,7 @@ MAX_REVERTS: Final = 4
 _KIND: Final = CommandKind.RANGE_TRANSACTION
 """It has an entry of its own, which a thread applies if it is long."""
 
-_REFUSAL: Final = "may not undo this: no role of it permits reading and writing all these keys"
+_REFUSAL: Final = "may not undo this: no role permits reading and writing all these keys"
 
 _T = TypeVar("_T")
 _Range = tuple[bytes, bytes]
@@ -200,7 +200,7 @@ def _change(listed: Listed) -> history_pb2.Change:
 def _undo_of(message: history_pb2.UndoReq, request: Request) -> Undo:
     """Return what a request asks for, if its caller may read the prefix."""
     if bool(message.revision) == bool(message.to_revision) or (message.revision and message.prefix):
-        raise InvalidRequest("an undo has either a revision, or a prefix and to_revision")
+        raise InvalidRequest("an undo needs either a revision, or a prefix and to_revision")
     if 0 < message.planned_at < (message.revision or message.to_revision):
         raise InvalidRequest("planned_at is before the revision of the undo: take it from PlanUndo")
     if message.revision:
@@ -260,7 +260,9 @@ async def _received(
     async for message in messages:
         for each in message.changes:
             if len(each.key) > MAX_KEY_BYTES or each.key <= (changes[-1].key if changes else b""):
-                raise InvalidRequest(f"the keys of a plan ascend, and have 1 to {MAX_KEY_BYTES} bytes")
+                raise InvalidRequest(
+                    f"the keys of a plan must be in ascending order and have 1 to {MAX_KEY_BYTES} bytes"
+                )
             if not permissions.caller().may(Access.READWRITE, each.key):
                 raise permissions.refusal(_REFUSAL)
             if not changes:
@@ -271,7 +273,7 @@ async def _received(
         if message.planned_at:
             return changes, message.planned_at
         timer.reschedule(began_at + RECEIVE_SECONDS + transfer_seconds(size_bytes))
-    raise InvalidRequest("the last part of a plan needs planned_at")
+    raise InvalidRequest("the last message of a plan needs planned_at")
 
 
 def _prepare_given(changes: Sequence[_Given], planned_at: int, view: View, revisions: Revisions) -> _Prepared:

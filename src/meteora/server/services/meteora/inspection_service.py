@@ -59,7 +59,7 @@ class InspectionService:
     async def Top(self, message: pb.TopReq, request: Request) -> pb.TopReply:  # noqa: N802
         """Count requests for a while."""
         if message.milliseconds > MAX_MILLISECONDS:
-            raise InvalidRequest(f"a sample takes {MAX_MILLISECONDS // 1000} seconds at most")
+            raise InvalidRequest(f"a sample can last {MAX_MILLISECONDS // 1000} seconds at most")
         sample, limit = Sample(_grouping(message.grouping), by_bytes=message.by_bytes), _limit(message.grouping)
         permissions, revision = request.permissions(), self._node.watches.revision
         with self._sampling.taken_by(permissions.caller()):

@@ -35,7 +35,7 @@ class MaintenanceService:
     ) -> maintenance_pb2.RevisionTimesReply:
         """Return the times of revisions, and the revision at a time."""
         if len(message.revisions) > MAX_TIMED_REVISIONS:
-            raise InvalidRequest(f"a request asks for the times of at most {MAX_TIMED_REVISIONS} revisions")
+            raise InvalidRequest(f"a request may ask for the times of at most {MAX_TIMED_REVISIONS} revisions")
         await self._node.catch_up(request.deadline)
         request.ensure_allowed()
         times = self._node.revision_times
@@ -69,7 +69,7 @@ class MaintenanceService:
     async def Export(self, message: maintenance_pb2.ExportReq, request: Request) -> None:  # noqa: N802  the name in the proto
         """Send all keys with a prefix; of the past, or on request, only those without a lease."""
         if len(message.prefix) > MAX_KEY_BYTES:
-            raise InvalidRequest(f"a prefix has at most {MAX_KEY_BYTES} bytes, as a key has")
+            raise InvalidRequest(f"a prefix may have at most {MAX_KEY_BYTES} bytes, like a key")
         scans, revision = self._node.scans, message.revision
         leased = LeasedKeys(are_included=not (revision or message.without_leased))
         is_asked = message.HasField("without_leased")
@@ -98,4 +98,4 @@ async def _send(request: Request, part: Any) -> None:
         async with asyncio.timeout(PART_TIMEOUT_SECONDS):
             await request.call.write(part)
     except TimeoutError:
-        raise NotApplied(f"nothing was taken here for {PART_TIMEOUT_SECONDS:g} s: given up") from None
+        raise NotApplied(f"the client read nothing for {PART_TIMEOUT_SECONDS:g} s: stream aborted") from None

@@ -124,7 +124,7 @@ def note_write(request: Request, write: Write) -> None:
     """Note a write in the record of its request. Raises `InvalidRequest` for a malformed request id."""
     request.verb, request.subject = "put" if write.is_put else "delete", write.key
     if write.request_id is not None and not (write.request_id[0] and write.request_id[1]):
-        raise InvalidRequest("a request_id has a client_id and a sequence that are not 0")
+        raise InvalidRequest("a request_id needs a nonzero client_id and sequence")
 
 
 def may_write(request: Request, write: Write) -> bool:
