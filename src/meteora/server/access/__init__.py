@@ -1,1 +1,1 @@
-"""Changes of users and roles, logins and passwords."""
+"""User and role administration, logins and passwords."""

@@ -1,12 +1,14 @@
-"""Changes of users and roles, and logins: they are checked here, on the current state.
+"""Validates logins and changes to users and roles against the current state, and writes them.
 
-Each change is decided anew until none came in between (see `meteora.state.users`). The rules, all of them here:
+A change is validated again and retried if another change was applied first (see `meteora.state.users`).
 
-- While users are enabled there is a user root with a password and the role root: what would end that is refused.
-  With `--cert-users` root needs no password.
-- The user must have the permission in the same state in which the change is checked: a permission that was revoked
-  before, even while a password was hashed, does not count.
-- The role root is there without being made, and has no permissions: it needs none. etcd's clients can make it.
+Rules:
+
+- While authentication is enabled, the root user must exist and have a password and the root role. A change that would
+  violate this is rejected. With `--cert-users`, root needs no password.
+- The caller must have permission in the state against which the change is validated. A permission revoked before that,
+  even while a password was being hashed, does not count.
+- The root role exists implicitly and needs no permissions. etcd clients may still add it.
 """
 
 import asyncio
@@ -48,23 +50,25 @@ from meteora.state.users import (
 )
 
 MAX_NAMES: Final = 10_000
-"""Users, and roles: all are in memory."""
+"""Maximum number of users, and of roles. All are held in memory."""
 
 MAX_PERMISSIONS: Final = 1_000
-"""Of one role."""
+"""Maximum number of permissions per role."""
 
 MAX_TOKENS: Final = 50_000
-"""Stored tokens; beyond, those that expire first end. A Go client with a lease and a watch takes three when it
-starts, and two more when it loses its node."""
+"""Number of stored tokens above which logins evict some; see `_spare_tokens`.
+
+A Go client with a lease and a watch gets three tokens at startup, and two more when it loses its node.
+"""
 
 SWEEP_SECONDS: Final = 1.0
-"""Seconds between two searches for tokens to remove."""
+"""Minimum seconds between token sweeps."""
 
 MAX_SWEPT: Final = 2_000
-"""Expired tokens that one login removes: applying it holds up the event loop."""
+"""Expired tokens that one sweep removes, unless `MAX_TOKENS` requires more. Applying a sweep blocks the event loop."""
 
 EXPIRED_KEPT_MS: Final = 600_000
-"""Milliseconds that an expired token stays stored: a node that was cut off may have yet to write its renewal."""
+"""Milliseconds that an expired token stays stored, because a partitioned node may still have a pending renewal."""
 
 TOKEN_BYTES: Final = 32
 
@@ -82,7 +86,7 @@ class Login:
 
 
 class Administration:
-    """Users and roles as something that can be changed from any node."""
+    """Serves logins and changes to users and roles, on any node."""
 
     def __init__(
         self,
@@ -93,7 +97,7 @@ class Administration:
         has_cert_users: bool = False,
         line: LeaderLine | None = None,
     ) -> None:
-        """`line` carries the requests for a turn to the leader. A single node needs none."""
+        """`line` is the connection for `UsersTurn` requests to the leader. A single node needs none."""
         self._has_cert_users = has_cert_users
         self._node = node
         self._grouping = Grouping(node, OwnTurn(node, line))
@@ -111,12 +115,13 @@ class Administration:
     async def log_in(
         self, name: str, password: str, address: str, deadline: float, *, is_renewable: bool = False
     ) -> Login:
-        """A token for a name and a password, asked for from `address`. `deadline` is in the loop's time.
+        """Check the password of a client at `address`, and issue a token.
 
-        The time for the password's check does not count: in a crowd, a login waits for as long as its caller does.
-        `is_renewable`: the token lives while it is used.
+        `deadline` is in loop time and is extended by the duration of the password check. So in a reconnect storm, a
+        login waits for as long as its caller does. With `is_renewable`, each use renews the token.
 
-        Raises `Unauthenticated`; `ChangeRefused` if users are not enabled; `Overloaded`; else as `_change`.
+        Raises `Unauthenticated`, `Overloaded`, `ChangeRefused` if authentication is disabled, and the errors of
+        `write_change`.
         """
         if len(name) > MAX_NAME_CHARACTERS:
             raise InvalidRequest(f"a name may have at most {MAX_NAME_CHARACTERS} characters")
@@ -125,7 +130,7 @@ class Administration:
         _ensure_enabled(self._node.users)
         known = self._node.users.users.get(name)
         password_hash = known and known.password_hash
-        # A password that is too long fails below. It must not take the loop's time here.
+        # An overlong password is rejected below. Truncate it so that the fingerprint does not block the event loop.
         who = (name, address, self.logins.fingerprint(name, password_hash, password[:MAX_PASSWORD_BYTES]))
         loop = asyncio.get_running_loop()
         left_seconds = deadline - loop.time()
@@ -148,7 +153,7 @@ class Administration:
         return Login(token, self._token_ttl_seconds)
 
     async def _store_token(self, issue: Callable[[Users], Change], deadline: float) -> None:
-        """Write a login without a turn: it does not raise the revision, so logins never conflict with each other."""
+        """Write a token without `Grouping`: logins don't increase the auth revision, so they never conflict."""
         while True:
             await self._node.catch_up(deadline)
             try:
@@ -165,9 +170,9 @@ class Administration:
             _log.warning("a login failed", user=name, address=address)
 
     def _surplus(self, users: Users) -> dict[bytes, Token | None]:
-        """Return the tokens that go when another one comes: those that expired long ago, or else too many.
+        """Return the tokens that this login deletes: long-expired ones, or those over the limit.
 
-        The search passes all tokens, so only one login in `SWEEP_SECONDS` makes it.
+        The sweep scans all tokens, so it runs at most once per `SWEEP_SECONDS`.
         """
         now = asyncio.get_running_loop().time()
         if now < self._next_sweep_at:
@@ -175,10 +180,10 @@ class Administration:
         self._next_sweep_at = now + SWEEP_SECONDS
         return dict.fromkeys(_spare_tokens(users.tokens))
 
-    # On and off
+    # Enabling and disabling
 
     async def enable(self, call: Asked) -> None:
-        """Let only those in who have logged in. Raises as `_change`."""
+        """Enable authentication. See `_change` for the errors."""
 
         def change(users: Users) -> Change:
             root = users.users.get(ROOT)
@@ -195,14 +200,14 @@ class Administration:
         _log.info("authentication enabled")
 
     async def disable(self, call: Asked) -> None:
-        """Let everybody in again. All tokens end. Raises as `_change`."""
+        """Disable authentication and revoke all tokens. See `_change` for the errors."""
         await self._change(lambda users: Change(users.revision, enabled=False), call)
         _log.info("authentication disabled")
 
     # Users
 
     async def add_user(self, name: str, password: str, call: Asked) -> None:
-        """Add a user; without a password it can't log in. Raises as `_change`."""
+        """Add a user. An empty password disables password login. See `_change` for the errors."""
         _check_name(name)
         if ":" in name:
             raise InvalidRequest(
@@ -219,7 +224,7 @@ class Administration:
         await self._change(change, call)
 
     async def delete_user(self, name: str, call: Asked) -> None:
-        """Remove a user, and its tokens. Raises as `_change`."""
+        """Remove a user and its tokens. See `_change` for the errors."""
 
         def change(users: Users) -> Change:
             _user(users, name)
@@ -229,13 +234,13 @@ class Administration:
         await self._change(change, call)
 
     async def change_password(self, name: str, password: str, call: Asked) -> None:
-        """Give a user another password: its tokens end. Raises as `_change`."""
+        """Change a user's password and revoke its tokens. See `_change` for the errors."""
         if not password:
             raise InvalidRequest("a password can't be empty")
         await self._set_hash(name, await self._hash(password), call)
 
     async def change_hash(self, name: str, password_hash: str, call: Asked) -> None:
-        """Give a user the password of a bcrypt hash. Raises as `_change`."""
+        """Set a user's password from a bcrypt hash. See `_change` for the errors."""
         if not BCRYPT_HASH.fullmatch(password_hash):
             raise InvalidRequest("a hashed password must be a bcrypt hash")
         self._node.feature_level.ensure(LEVEL_OF_BCRYPT)
@@ -253,7 +258,7 @@ class Administration:
         return await self._passwords.hash(password, may_be_bcrypt=self._node.feature_level.current >= LEVEL_OF_BCRYPT)
 
     async def grant_role(self, name: str, role: str, call: Asked) -> None:
-        """Give a user a role. Raises as `_change`."""
+        """Grant a role to a user. See `_change` for the errors."""
 
         def change(users: Users) -> Change:
             user = _user(users, name)
@@ -266,7 +271,7 @@ class Administration:
         await self._change(change, call)
 
     async def revoke_role(self, name: str, role: str, call: Asked) -> None:
-        """Take a role from a user. Raises as `_change`."""
+        """Revoke a role from a user. See `_change` for the errors."""
 
         def change(users: Users) -> Change:
             user = _user(users, name)
@@ -281,9 +286,9 @@ class Administration:
     # Roles
 
     async def add_role(self, role: str, call: Asked, *, takes_root: bool = False) -> None:
-        """Add a role without permissions. Raises as `_change`.
+        """Add a role without permissions. See `_change` for the errors.
 
-        `takes_root`: the role root can be added, for callers who expect that it has to be.
+        `takes_root` allows adding the root role, which etcd clients expect to have to do.
         """
         _check_name(role)
 
@@ -296,7 +301,7 @@ class Administration:
         await self._change(change, call)
 
     async def delete_role(self, role: str, call: Asked) -> None:
-        """Remove a role, from all who have it, too. Raises as `_change`."""
+        """Remove a role and revoke it from all users. See `_change` for the errors."""
 
         def change(users: Users) -> Change:
             if role == ROOT and users.is_enabled:
@@ -308,7 +313,7 @@ class Administration:
         await self._change(change, call)
 
     async def grant_permission(self, role: str, permission: Permission, call: Asked) -> None:
-        """Give a role access to keys, in place of what it had to the same range. Raises as `_change`."""
+        """Grant a permission to a role, replacing any on the same range. See `_change` for the errors."""
         _check_permission(permission)
 
         def change(users: Users) -> Change:
@@ -320,7 +325,7 @@ class Administration:
         await self._change(change, call)
 
     async def revoke_permission(self, role: str, key: bytes, range_end: bytes, call: Asked) -> None:
-        """Take from a role what it was granted on exactly this range. Raises as `_change`."""
+        """Revoke a role's permission on exactly this range. See `_change` for the errors."""
 
         def change(users: Users) -> Change:
             present = _role(users, role).permissions
@@ -335,10 +340,11 @@ class Administration:
         await self._change(change, call)
 
     async def _change(self, decide: Callable[[Users], Change], call: Asked) -> None:
-        """Make the change that `decide` names, on the state as it is by then.
+        """Apply the change that `decide` computes from the latest state.
 
-        Raises what `decide` does, `ChangeRefused` or `InvalidRequest`; `Unauthenticated` or `PermissionDenied` if the
-        caller may not make it; `ChangeRefused` if not all members know of users; as `Node.write`.
+        Raises the errors of `decide` (`ChangeRefused`, `InvalidRequest`) and of `Node.write`. Raises `Unauthenticated`
+        or `PermissionDenied` if the caller may not make the change, and `ChangeRefused` if a member does not support
+        users.
         """
         await self._grouping.change(decide, call)
 
@@ -382,7 +388,10 @@ def _root_is_needed() -> UsersChangeRefused:
 
 
 def _spare_tokens(tokens: Mapping[bytes, Token]) -> list[bytes]:
-    """Return the digests of tokens to remove. Logins are cheap, so a user with most tokens loses its own first."""
+    """Return the digests of the tokens to remove: long-expired ones, or those that expire first.
+
+    Logins are cheap, so a user that holds over half of the tokens loses its own first.
+    """
     oldest_ms = time() * 1000 - EXPIRED_KEPT_MS
     expired = [digest for digest, token in tokens.items() if token.expires_at_ms < oldest_ms]
     excess = len(tokens) + 1 - MAX_TOKENS

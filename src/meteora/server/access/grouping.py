@@ -1,13 +1,14 @@
-"""Changes of users and roles that wait together become one command, and so share an fsync.
+"""Group commit for changes to users and roles: concurrent changes become one command and share an fsync.
 
-Each change names the revision of the users, so of several commands only the first would be applied. A node
-therefore writes one group at a time, and members take turns (`meteora.node.requests.turns`).
+Each command is conditional on the auth revision, so only the first of several concurrent commands would be applied. A
+node therefore writes one group at a time, and members take turns (`meteora.node.requests.turns`).
 
 Rules:
 
-- A change in a group is decided on the users as the earlier changes of the group leave them.
-- Callers are judged by the applied users. So no change follows one that may end an administrator's right.
-- No caller gets a refusal that rests on an unapplied change: its change waits for the next group.
+- Each change is validated against the state that results from the earlier changes in its group.
+- Callers are authorized against the applied state. So a change that may revoke an administrator's access closes its
+  group.
+- A change is never rejected because of an unapplied change. It waits for the next group instead.
 """
 
 import asyncio
@@ -24,16 +25,16 @@ from meteora.server.requests.call import Asked
 from meteora.state.users import ROOT, Change, Users
 
 MAX_GROUP_BYTES: Final = 256 << 10
-"""Bytes of the changes in one group, unless it has only one."""
+"""Maximum bytes of the changes in one group. A single change may be larger."""
 
 MAX_GROUP_CHANGES: Final = 256
-"""Changes that the node decides in one step of the event loop."""
+"""Maximum changes per group. They are validated in one event loop iteration."""
 
 Decide = Callable[[Users], Change]
 
 
 class _Group:
-    """Changes that were decided on one revision."""
+    """Changes that are based on the same auth revision."""
 
     def __init__(self, users: Users, first: Change) -> None:
         self.revision = users.revision
@@ -46,7 +47,7 @@ class _Group:
         self._add(first)
 
     def join(self, decide: Decide) -> bool:
-        """Add a change if it can follow the others, and return whether it can."""
+        """Try to append a change to the group, and return whether it was added."""
         if self._is_closed or self._size_bytes > MAX_GROUP_BYTES:
             return False
         try:
@@ -67,7 +68,7 @@ class _Group:
         self.changes.append(change)
 
     def merged(self) -> Change:
-        """Return one change with the effect of all. Only the last one has more than users and roles."""
+        """Merge the group into one change. Only the last change can affect more than users and roles."""
         users = {name: user for each in self.changes for name, user in each.users.items()}
         roles = {name: role for each in self.changes for name, role in each.roles.items()}
         return self.changes[-1]._replace(revision=self.revision, users=users, roles=roles)
@@ -75,7 +76,7 @@ class _Group:
 
 @dataclass(eq=False, slots=True)
 class _Waiting:
-    """A change whose caller waits."""
+    """A pending change and its caller."""
 
     decide: Decide
     call: Asked
@@ -84,7 +85,7 @@ class _Waiting:
 
 
 class Grouping:
-    """Writes the changes of one node, oldest first. A group is written even if some of its callers leave."""
+    """Writes one node's changes, oldest first. A group is written even if some of its callers cancel."""
 
     def __init__(self, node: Node, turn: OwnTurn) -> None:
         self._node = node
@@ -93,7 +94,7 @@ class Grouping:
         self._writer: asyncio.Task[None] | None = None
 
     async def change(self, decide: Decide, call: Asked) -> None:
-        """Make a change. Raises as `decide`, `Asked.ensure_allowed` and `Node.change_users`."""
+        """Apply a change. Raises the errors of `decide`, `Asked.ensure_allowed` and `Node.change_users`."""
         loop = asyncio.get_running_loop()
         waiting = _Waiting(decide, call, loop.create_future())
         self._waiting[waiting] = None
@@ -108,7 +109,7 @@ class Grouping:
             self._waiting.pop(waiting, None)
 
     async def close(self) -> None:
-        """Answer all callers, and end the task."""
+        """Fail all pending changes and stop the writer task."""
         for each in list(self._waiting):
             self._give_up(each, "the node is stopping")
         if self._writer is not None:
@@ -145,7 +146,7 @@ class Grouping:
         try:
             await write_change(self._node, group.merged(), deadline)
         except NotApplied:
-            # A member without a turn was faster. The changes keep their places.
+            # For example, another member's change was applied first. The changes stay queued in order.
             for each in taken:
                 each.is_in_flight = False
         except RequestError as error:
@@ -154,7 +155,7 @@ class Grouping:
             self._answer(taken, None)
 
     def _decide(self, candidates: list[_Waiting]) -> _Group | None:
-        """Return the next group, and mark its changes as in flight. Answer those that the applied users rule out."""
+        """Return the next group and mark its changes as in flight. Reject changes that the applied state rules out."""
         users, group = self._node.users, None
         for each in candidates:
             try:
@@ -169,7 +170,7 @@ class Grouping:
 
 
 async def write_change(node: Node, change: Change, deadline: float) -> None:
-    """Write a change. Raises as `Node.change_users`."""
+    """Write a change. Raises the errors of `Node.change_users`."""
     if await node.change_users(change, deadline) is None and not node.users.has(change):
         # The node has no result, because a snapshot contained the entry, and maybe later changes.
         raise OutcomeUnknown("the change may have been made and then overwritten: check the current users and roles")

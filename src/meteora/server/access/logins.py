@@ -1,14 +1,13 @@
-"""The delay for guessed passwords.
+"""Login throttling against password guessing.
 
 Rules:
 
-- The wait grows with each failed attempt: with a name from an address, with that name from anywhere, and from that
-  address with any name.
-- Where a user has logged in before, only its own failures there count against it. So failures under its name elsewhere
-  don't keep it out.
-- A wrong password that comes again is no new guess: it delays only the attempts with that name and password. So a
-  client with a stale password keeps out neither its user's other clients, nor those behind the same proxy.
-- The tables are bounded. A name or an address that is evicted begins without failures.
+- The delay grows with each failed attempt. Failures are counted per name, per address, and per pair of both.
+- At an address from which a user has logged in before, only that pair's failures count. So failures under the same name
+  elsewhere don't lock the user out.
+- A repeated wrong password is not a new guess: it delays only attempts with that name and password. So a client with a
+  stale password locks out neither its user's other clients nor those behind the same proxy.
+- The tables are bounded. An evicted name or address starts again with no failures.
 """
 
 import hmac
@@ -21,21 +20,21 @@ from typing import Any, Final, NamedTuple
 from meteora.errors import Overloaded
 
 FREE_FAILURES: Final = 4
-"""In a row, before the first wait."""
+"""Number of failures allowed before the first delay."""
 
 FIRST_WAIT_SECONDS: Final = 0.25
 MAX_WAIT_SECONDS: Final = 30.0
-"""After a failure: doubles with each. Not longer, because whoever fails on purpose keeps others waiting, too."""
+"""Maximum seconds of delay, which doubles with each failure. Kept low, as deliberate failures also delay others."""
 
 MAX_REMEMBERED: Final = 10_000
-"""Names, addresses and pairs of them; and as many wrong guesses, and pairs that have logged in."""
+"""Maximum entries in each table: failure counts, wrong guesses, and successful logins."""
 
 FORGOTTEN_SECONDS: Final = 600.0
-"""After the last failure."""
+"""Seconds without a failure after which a failure count resets."""
 
 
 class _Failed(NamedTuple):
-    """Attempts in a row that have failed."""
+    """A count of failed attempts and the time of the last one."""
 
     times: int
     last_at: float
@@ -47,28 +46,28 @@ class Logins:
     def __init__(self, clock: Callable[[], float] = monotonic) -> None:
         self._clock = clock
         self._failed: OrderedDict[tuple[str, str], _Failed] = OrderedDict()
-        """By user and address, either of which may be empty: any."""
+        """Failures by user and address. An empty user or address matches any."""
         self._welcome: OrderedDict[tuple[str, str], None] = OrderedDict()
-        """Users, and addresses from which they have logged in."""
+        """The (user, address) pairs that have logged in successfully."""
         self._guesses: OrderedDict[bytes, _Failed] = OrderedDict()
         """Failures by `fingerprint`, the oldest first."""
         self._key = os.urandom(32)
         self.succeeded = self.failed = 0
-        """Since the start."""
+        """Numbers of successful and failed logins since the node started."""
         self.refused = 0
-        """Without a look, because too many have failed."""
+        """Number of logins throttled without a password check."""
 
     def fingerprint(self, user: str, password_hash: str | None, password: str) -> bytes:
-        """Return the identity of a guess. It changes with the stored hash, because the password may then be right."""
+        """Return a keyed hash of a guess. It covers the stored hash: a password change may make the guess right."""
         return hmac.digest(self._key, repr((user, password_hash, password)).encode(), "sha256")
 
     def check(self, user: str, address: str, guess: bytes = b"") -> None:
-        """Raise `Overloaded`, with the time to wait, if too much has failed just now for another attempt."""
+        """Raise `Overloaded`, with the remaining delay, if this attempt is throttled."""
         now = self._clock()
         while self._guesses and now - next(iter(self._guesses.values())).last_at > FORGOTTEN_SECONDS:
             self._guesses.popitem(last=False)
         wait = max(_may_try_at(self._failed.get(each)) for each in self._limited_by(user, address)) - now
-        if wait <= 0:  # Otherwise the time would show, without a count, which passwords others have tried.
+        if wait <= 0:  # Otherwise the delay would let an uncounted attempt reveal which passwords were tried.
             wait = _may_try_at(self._guesses.get(guess)) - now
         if wait > 0:
             self.refused += 1
@@ -89,7 +88,7 @@ class Logins:
             _count(self._guesses, guess, now)
 
     def note_success(self, user: str, address: str) -> None:
-        """Count a right password."""
+        """Record a successful login."""
         self.succeeded += 1
         self._failed.pop((user, address), None)
         self._welcome.pop((user, address), None)

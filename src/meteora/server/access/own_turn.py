@@ -1,4 +1,4 @@
-"""This node's requests for a turn to change users and roles (see `meteora.node.requests.turns`)."""
+"""Takes turns with the other members to change users and roles (see `meteora.node.requests.turns`)."""
 
 from typing import Final
 
@@ -9,11 +9,11 @@ from meteora.pb import peer_pb2
 from meteora.server.leader_line import LeaderLine, while_it_leads
 
 WAIT_SECONDS: Final = 1.5 * TURN_SECONDS
-"""Seconds after which a follower continues without a turn. They outlast the turn of a member that has failed."""
+"""Seconds that a follower waits for its turn before it proceeds anyway. This outlasts a failed member's turn."""
 
 
 class OwnTurn:
-    """The turn of one node. If the leader gives it none, the node competes with the other members."""
+    """Acquires and releases this node's turn. If the leader grants none, the node races with the other members."""
 
     def __init__(self, node: Node, line: LeaderLine | None) -> None:
         self._node = node
@@ -21,17 +21,17 @@ class OwnTurn:
         self._is_granted = False
         """Whether another member has granted the current turn."""
         self._term_without_turns = 0
-        """The last term whose leader ran a release without turns."""
+        """The last term whose leader did not support `UsersTurn`."""
 
     async def take(self) -> None:
-        """Wait for the turn."""
+        """Wait for this node's turn."""
         if self._node.leads:
             await self._node.users_turns.take(self._node.node_id)
         else:
             self._is_granted = await self._ask(ends=False)
 
     async def end(self) -> None:
-        """Let the next member continue."""
+        """Release the turn to the next member."""
         self._node.users_turns.end(self._node.node_id)
         if self._is_granted:
             self._is_granted = False
@@ -53,7 +53,7 @@ class OwnTurn:
 
 
 async def answer_turn(node: Node, request: peer_pb2.UsersTurnReq) -> peer_pb2.UsersTurnReply:
-    """Serve such a request of another member."""
+    """Serve another member's request to acquire or release its turn."""
     if request.ends:
         node.users_turns.end(request.node_id)
     else:

@@ -1,15 +1,15 @@
-"""Hashes of passwords, made and checked on a thread of their own.
+"""Password hashing and verification on a dedicated thread.
 
-A hash is argon2id, or bcrypt where the data may go back to etcd, which checks nothing else. A node checks both kinds. A
-user from etcd has a bcrypt hash, with the cost that etcd chose, until its password changes.
+Hashes use argon2id, or bcrypt to allow a rollback to etcd, which supports only bcrypt. A node verifies both kinds. A
+user migrated from etcd keeps its bcrypt hash, with etcd's cost, until its password changes.
 
 Rules:
 
-- A wrong password costs a whole hash, whether or not there is such a user. A flood of logins takes one core at most.
-- One check runs at a time, and its result is counted before the next begins, even if its caller has gone. So neither
-  many guesses at once nor cancelled ones get around the delay of `meteora.server.access.logins`.
-- A right password is remembered as an HMAC with its stored hash, under a random key. A check looks there only in its
-  turn, after that delay. No password is kept or logged.
+- A wrong password costs a full hash, whether or not the user exists. Hashing uses at most one core.
+- One check runs at a time, and its result is counted before the next starts, even if its caller has cancelled. So
+  neither concurrent nor cancelled guesses bypass the throttling in `meteora.server.access.logins`.
+- A correct password is cached as an HMAC of itself and its stored hash, under a random key. A check consults the cache
+  only after queueing and throttling. No password is stored or logged.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ from meteora.errors import InvalidRequest, Overloaded
 from meteora.state.users import BCRYPT_PREFIX
 
 MAX_WAITING: Final = 4_096
-"""Passwords that wait for their turn. They leave three quarters of the default limit on requests to other calls."""
+"""Maximum queued password operations. This leaves three quarters of the default request limit to other calls."""
 
 MAX_PASSWORD_BYTES: Final = 1024
 
@@ -41,21 +41,21 @@ BCRYPT_HASH: Final = re.compile(r"\$2[abxy]\$(0[4-9]|[12][0-9]|3[01])\$[./A-Za-z
 """A bcrypt hash: the version, the cost, and the salt with the digest."""
 
 REMEMBERED_SECONDS: Final = 60.0
-"""Seconds for which a right password needs no further hash, at most. etcd's Go client logs in for each stream."""
+"""Maximum seconds that a correct password stays cached. etcd's Go client logs in for each stream."""
 
 IN_TURN: Final = 32
-"""Checks that need no hash in one iteration of the event loop."""
+"""Maximum checks per event loop iteration, when they need no hashing."""
 
 T = TypeVar("T")
 
 
 class Passwords:
-    """Makes and checks hashes. Made and used on one event loop; to be closed."""
+    """Hashes and verifies passwords. Use it on one event loop, and call `close` when done."""
 
     def __init__(self, bcrypt_cost: int | None = None) -> None:
-        """With `bcrypt_cost`, new hashes are those of etcd."""
+        """With `bcrypt_cost`, new hashes use etcd's bcrypt format where possible."""
         self._bcrypt_cost = bcrypt_cost
-        # 19 MiB and two passes: what OWASP recommends as the least. One lane, so that a check takes one core.
+        # 19 MiB and two passes are OWASP's recommended minimum. One lane, so that a check uses one core.
         self._hasher = PasswordHasher(time_cost=2, memory_cost=19 * 1024, parallelism=1)
         self._thread = ThreadPoolExecutor(1, "passwords")
         self._waiting: OrderedDict[asyncio.Future[Any], Callable[[], Awaitable[Any]]] = OrderedDict()
@@ -64,10 +64,10 @@ class Passwords:
         self._right: set[bytes] = set()
         self._forgetting: asyncio.TimerHandle | None = None
         self._nobodys = ""
-        """Checked in place of the hash of a user that there isn't. Made when it is needed first."""
+        """Dummy hash that is verified for a user that is unknown or has no password. Created on first use."""
 
     async def close(self) -> None:
-        """Cancel the work that waits, finish the work that has begun, and end the thread."""
+        """Cancel queued work, finish running work, and stop the thread."""
         while self._waiting:
             self._waiting.popitem()[0].cancel()
         if self._worker is not None:
@@ -83,7 +83,7 @@ class Passwords:
         return await self._in_turn(partial(self._on_thread, make, password))
 
     def _hash(self, password: str) -> str:
-        # With bcrypt, any password that begins like a longer one would log in.
+        # bcrypt truncates long passwords, so it would accept any password with the same first 72 bytes.
         if self._bcrypt_cost is None or len(password.encode()) > BCRYPT_PASSWORD_BYTES:
             return self._hasher.hash(password)
         return bcrypt.hashpw(password.encode(), bcrypt.gensalt(self._bcrypt_cost, prefix=b"2a")).decode()
@@ -95,9 +95,9 @@ class Passwords:
         begin: Callable[[], None] = lambda: None,
         end: Callable[[bool], None] = lambda _: None,
     ) -> bool:
-        """Return whether a password is that of a hash. Without a hash it is not, which takes as long.
+        """Return whether a password matches a hash. Without a hash, verify a dummy hash and return False.
 
-        The check calls `begin` when it has its turn, and `end` with its result. Raises as `hash` and as `begin`.
+        Calls `begin` when the check starts, and `end` with its result. Raises the errors of `hash` and `begin`.
         """
         _check_length(password)
 
@@ -147,7 +147,7 @@ class Passwords:
             return await result
         finally:
             self._waiting.pop(result, None)
-            del result  # With its error's traceback, it would form a cycle.
+            del result  # Avoid a reference cycle through the error's traceback.
 
     async def _work(self) -> None:
         while self._waiting:
@@ -158,7 +158,7 @@ class Passwords:
 
 
 async def _settle(result: asyncio.Future[T], work: Callable[[], Awaitable[T]]) -> None:
-    """Do the work, and pass its outcome to the caller, if that still waits."""
+    """Run `work` and set its outcome on `result`, unless the caller has cancelled."""
     try:
         value = await work()
     except Exception as error:  # noqa: BLE001  the caller gets it

@@ -1,4 +1,4 @@
-"""Why a change of users and roles makes no sense, for APIs that have words of their own for it."""
+"""Reason codes for rejected changes to users and roles, for APIs that have their own error messages."""
 
 from enum import Enum, auto
 

@@ -1,12 +1,12 @@
-"""One policy for the requests of every service: the caller, its permissions, staleness, the leader, limits, errors.
+"""The request policy shared by all services: authentication, permissions, staleness, leadership, limits, errors.
 
-A request passes these steps, whichever way it comes:
+Every request goes through these modules, regardless of its transport:
 
-1. `methods` has a row for each method of each service. A node does not start with a method that has none.
-2. `server` stands between the services and the host, and makes a `Request` of each call; `fast_entry` does so for the
-   handlers that run without a task.
-3. `request` answers the questions of a service: its deadline, access to keys, and whether this node may serve it.
-4. `errors` turns what a service raises into a status.
+1. `methods` has a row for each method of each service. A node does not start if a row is missing.
+2. `server` sits between the services and the RPC host, and creates a `Request` for each call. `fast_entry` and
+   `conversation` do so for handlers that run without a task.
+3. `request` gives a service the deadline, checks access to keys, and decides whether this node may serve the request.
+4. `errors` turns a service's exception into a status.
 
-Below these, `gate` tells who calls, by the users and roles that are applied on this node, and `limits` holds sizes.
+Below these, `gate` identifies callers from this node's applied users and roles, and `limits` checks sizes.
 """

@@ -9,12 +9,12 @@ from meteora.state.users import FROM_KEY, ROOT, Access, Permission, Users
 
 
 class Ranges:
-    """Keys, as ranges that don't touch one another."""
+    """A set of keys, stored as sorted, disjoint ranges."""
 
     def __init__(self, permissions: Iterable[Permission]) -> None:
         self._starts: list[bytes] = []
         self._ends: list[bytes | None] = []
-        """The first key after each range; None: there is none."""
+        """The exclusive end of each range, or None if it is unbounded."""
         for start, end in sorted((_bounds(key, end) for _, key, end in permissions), key=lambda bounds: bounds[0]):
             if self._ends and (self._ends[-1] is None or start <= self._ends[-1]):
                 self._ends[-1] = None if None in (end, self._ends[-1]) else max(end or b"", self._ends[-1] or b"")
@@ -23,7 +23,7 @@ class Ranges:
                 self._ends.append(end)
 
     def hold(self, key: bytes, range_end: bytes = b"") -> bool:
-        """Whether all keys from `key` up to `range_end` are in here; without an end, whether `key` is."""
+        """Return whether the set contains all keys from `key` up to `range_end`, or just `key` if that is empty."""
         position = bisect_right(self._starts, key) - 1
         if position < 0:
             return False
@@ -33,7 +33,7 @@ class Ranges:
         return key < end and range_end != FROM_KEY and range_end <= end
 
     def hold_prefix(self, prefix: bytes) -> bool:
-        """Return whether all keys with a prefix are in here."""
+        """Return whether the set contains all keys with a prefix."""
         position = bisect_right(self._starts, prefix) - 1
         if position < 0:
             return False
@@ -41,9 +41,10 @@ class Ranges:
         return end is None or (prefix < end and not end.startswith(prefix))
 
     def hold_all(self, first_from: Callable[[bytes], bytes | None]) -> bool:
-        """Return whether a set of keys is in here. `first_from` returns its first key from a given one on, or None.
+        """Return whether the set contains every key of another set.
 
-        It asks for one key in each range at most, and one more, however many keys the set has.
+        `first_from(key)` returns the other set's first key at or after `key`, or None. It is called at most once per
+        range plus once, regardless of that set's size.
         """
         start: bytes | None = b""
         while start is not None and (key := first_from(start)) is not None:
@@ -63,7 +64,7 @@ _NO_KEYS: Final = Ranges(())
 
 
 class Kind(Enum):
-    """How a caller is known."""
+    """A caller's authentication status."""
 
     ANONYMOUS = "anonymous, while auth is disabled"
     NOBODY = "not logged in, although auth is enabled"
@@ -72,7 +73,7 @@ class Kind(Enum):
 
 
 class Caller:
-    """A caller by the state of one moment, and what it may do."""
+    """A caller's identity and permissions at one auth revision."""
 
     __slots__ = ("kind", "may_everything", "readable", "roles", "user", "writable")
 
@@ -94,10 +95,10 @@ class Caller:
         self.writable = writable
 
     def may(self, access: Access, key: bytes, range_end: bytes = b"") -> bool:
-        """Whether it may read, write, or both, every key of a range; see `Ranges.hold`."""
+        """Return whether the caller has `access` to every key of a range; see `Ranges.hold`."""
         if self.may_everything:
             return True
-        # `access` is compared and not masked: operators of flags are slow, and this is in the way of every request.
+        # Compare `access` instead of masking it: flag operators are slow, and this is on the hot path.
         if access is Access.READ:
             return self.readable.hold(key, range_end)
         if access is Access.WRITE:
@@ -111,7 +112,7 @@ MEMBER: Final = Caller(Kind.MEMBER, may_everything=True)
 
 
 def caller_of(users: Users, name: str) -> Caller:
-    """Return a user as a caller, with what its roles permit in `users`."""
+    """Return the `Caller` for a user, with the permissions of all its roles."""
     roles = users.users[name].roles
     permissions = [each for role in roles if role in users.roles for each in users.roles[role].permissions]
     return Caller(

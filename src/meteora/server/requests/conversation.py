@@ -1,4 +1,4 @@
-"""The way of a stream through the policy to a handler that runs without a task."""
+"""Applies the request policy to streams whose handlers run without a task."""
 
 from collections.abc import Callable
 
@@ -12,7 +12,7 @@ from meteora.server.requests.request import Request
 
 
 class Conversation(Duplex):
-    """The base of a service's `Duplex`. It has a place among the long calls, and keeps its caller's token alive."""
+    """Base class for a service's `Duplex`. It holds a long-call slot and keeps the caller's token alive."""
 
     def __init__(self, request: Request) -> None:
         Duplex.__init__(self)
@@ -22,11 +22,11 @@ class Conversation(Duplex):
         self._has_begun = False
 
     async def begin(self) -> None:
-        """Begin the service's part, after the admission."""
+        """Set up the service's state after the call is admitted."""
         raise NotImplementedError
 
     def end(self) -> None:
-        """End the service's part, if `begin` has returned."""
+        """Clean up the service's state. Called only if `begin` succeeded."""
         raise NotImplementedError
 
     async def open(self) -> None:

@@ -1,7 +1,7 @@
-"""Errors of requests as gRPC statuses.
+"""Maps request errors to gRPC statuses.
 
-To retry safely, a client must know whether a write may have happened. So the trailing metadata `meteora-outcome` says
-`not-applied` or `unknown` beside the code. An operation in a batch has a `Failure` that says the same.
+To retry safely, a client must know whether a write may have been applied. So the trailing metadata `meteora-outcome` is
+`not-applied` or `unknown`. An operation in a batch reports the same in its `Failure`.
 """
 
 from collections.abc import Mapping
@@ -33,10 +33,10 @@ _NOT_APPLIED = "not-applied"
 _UNKNOWN = "unknown"
 
 NOT_APPLIED_METADATA = ((OUTCOME_KEY, _NOT_APPLIED),)
-"""For calls of which nothing was done."""
+"""Trailing metadata for a call that had no effect."""
 
 OTHER_CLUSTER_METADATA = ((OUTCOME_KEY, "other-cluster"),)
-"""For calls that name another cluster than this node's. Nothing was done."""
+"""Trailing metadata for a call that was rejected because it names a different cluster."""
 
 _STATUSES: dict[type[RequestError], tuple[grpc.StatusCode, str]] = {
     InvalidRequest: (grpc.StatusCode.INVALID_ARGUMENT, _NOT_APPLIED),
@@ -54,12 +54,12 @@ _log = get_logger("server")
 
 
 def outcome_of(error: RequestError) -> str:
-    """Return what is known of a write that ended with `error`."""
+    """Return the `meteora-outcome` value for a write that failed with `error`."""
     return _UNKNOWN if isinstance(error, OutcomeUnknown) else _NOT_APPLIED
 
 
 def raise_status(error: BaseException, _metadata: Mapping[bytes, bytes]) -> None:
-    """Raise `CallFailed` with the status for a handler's error; return if it is no error of a request."""
+    """Raise `CallFailed` for a handler's request, decoding or storage error. Return for any other error."""
     if isinstance(error, RequestError):
         code, outcome = _status_of(error)
         raise aborted(code, str(error), ((OUTCOME_KEY, outcome),))
@@ -75,14 +75,14 @@ def _status_of(error: RequestError) -> tuple[grpc.StatusCode, str]:
 
 
 def failure_of(error: RequestError) -> kv_pb2.Failure:
-    """Return the status that `raise_status` would give, for an operation without a call of its own."""
+    """Return the `Failure` for a batch operation, with the status that `raise_status` would use."""
     code, outcome = _status_of(error)
     number: int = code.value[0]
     return kv_pb2.Failure(code=number, message=str(error), outcome=outcome)
 
 
 def error_of(failure: grpc.aio.AioRpcError, what: str) -> RequestError:
-    """The error that another node answered with, or that calling it came to; `what` was asked of it."""
+    """Convert a failed call to another node into a `RequestError`. `what` prefixes the message."""
     outcome = next((value for key, value in failure.trailing_metadata() or () if key == OUTCOME_KEY), None)
     detail = f"{what}: {failure.details() or failure.code().name}"
     if outcome is not None and (failure.details() or "").startswith(NO_ROOM):

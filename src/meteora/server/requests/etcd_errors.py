@@ -1,4 +1,4 @@
-"""etcd's errors. Clients compare whole texts, so each stands here to the letter, without the common beginning."""
+"""etcd's errors. Clients compare whole messages, so each is listed verbatim, without the common prefix."""
 
 from collections.abc import Mapping
 from enum import Enum
@@ -30,13 +30,13 @@ _GO_CLIENT_KEY: Final = b"client-api-version"
 """Metadata that etcd's Go client sends with every call."""
 
 BEFORE_EVENTS: Final = {"/etcdserverpb.Auth/Authenticate": "log in", "/etcdserverpb.Watch/Watch": "watch"}
-"""The calls by which that client resumes its watches, and their words in an error."""
+"""The methods that etcd's Go client calls to resume its watches, each with its verb for error messages."""
 
 _Code = grpc.StatusCode
 
 
 class Reason(Enum):
-    """Why etcd refuses a request: the status code and the text."""
+    """The status code and message of an etcd error."""
 
     KEY_NOT_PROVIDED = (_Code.INVALID_ARGUMENT, "key is not provided")
     KEY_NOT_FOUND = (_Code.INVALID_ARGUMENT, "key not found")
@@ -106,7 +106,7 @@ class Reason(Enum):
 
 
 class EtcdError(RequestError):
-    """A request that etcd refuses, and so does this node: nothing was done."""
+    """A request error with etcd's status code and message. Its outcome is `not-applied`."""
 
     def __init__(self, reason: Reason) -> None:
         super().__init__(reason.text)
@@ -122,10 +122,10 @@ REASONS: Final = {
     Refusal.LEASE_EXISTS: Reason.LEASE_EXISTS,
     Refusal.TOO_COSTLY: Reason.TOO_COSTLY,
 }
-"""For what only the state can tell."""
+"""etcd's error for each rejection by the state machine."""
 
 REASONS_OF_PUT: Final = {**REASONS, Refusal.NO_KEY_NOR_LEASE: Reason.LEASE_NOT_FOUND}
-"""The same for a put that is no part of a transaction: etcd looks for its lease first."""
+"""`REASONS` for a put outside a transaction, where etcd checks the lease first."""
 
 
 _STATUSES: Final[Mapping[type[RequestError], tuple[grpc.StatusCode, str]]] = {
@@ -138,20 +138,24 @@ _STATUSES: Final[Mapping[type[RequestError], tuple[grpc.StatusCode, str]]] = {
 }
 
 _NOT_APPLIED: Final = {
-    # Kubernetes sends a write again at "no leader". A node that stops has none, and another node may take the write.
+    # Kubernetes retries a write on "no leader". A stopping node reports that too, since another node may accept the
+    # write.
     "no leader": "no leader",
     "the node is stopping": "no leader",
     "the node has failed": "no leader",
     "has not caught up": "no leader",
     "in time": "request timed out",
 }
-"""etcd's text for a `NotApplied` by a phrase in its message, which may be another node's. Others keep their message."""
+"""etcd's message for a `NotApplied`, keyed by a phrase in its text, which may come from another node.
+
+An error without any of these phrases keeps its text.
+"""
 
 
 def raise_status(error: BaseException, metadata: Mapping[bytes, bytes]) -> None:
-    """Raise `CallFailed` with etcd's status for a handler's error; return if it is no error of a request.
+    """Raise `CallFailed` with etcd's status for a handler's error. Return if the error has no status.
 
-    A client that gives its writes request ids is Meteora's: it gets the reasons in full, as by Meteora's own API.
+    A call with a request id comes from Meteora's client, and gets the detailed messages of Meteora's API.
     """
     if isinstance(error, EtcdError) or (isinstance(error, RequestError) and REQUEST_ID_KEY.encode() not in metadata):
         raise aborted(*status_of(metadata, error), ((errors.OUTCOME_KEY, errors.outcome_of(error)),))
@@ -159,14 +163,14 @@ def raise_status(error: BaseException, metadata: Mapping[bytes, bytes]) -> None:
 
 
 def refusal_code(path: str, metadata: Mapping[bytes, bytes]) -> grpc.StatusCode:
-    """Return the status of a call that an overloaded node does not begin; see `raise_repeatable_status`."""
+    """Return the status code for a call that is rejected under overload; see `raise_repeatable_status`."""
     return _Code.UNAVAILABLE if path in BEFORE_EVENTS and _GO_CLIENT_KEY in metadata else _Code.RESOURCE_EXHAUSTED
 
 
 def raise_repeatable_status(action: str, error: BaseException, metadata: Mapping[bytes, bytes]) -> None:
-    """Do as `raise_status` for a call of `BEFORE_EVENTS`, but let etcd's Go client repeat one that may succeed later.
+    """Raise the status for a `BEFORE_EVENTS` call, so that etcd's Go client retries after a transient error.
 
-    That client ends its watches for good at texts of etcd, and at other codes than `UNAVAILABLE`.
+    That client permanently closes its watches on etcd's own error messages, and on any code but `UNAVAILABLE`.
     """
     if _GO_CLIENT_KEY in metadata and isinstance(error, NotApplied | OutcomeUnknown | Overloaded):
         is_asked_for = metadata.get(b"hasleader") == b"true" and status_of(metadata, error)[1] == Reason.NO_LEADER.text
@@ -191,6 +195,6 @@ def status_of(metadata: Mapping[bytes, bytes], error: RequestError) -> tuple[grp
 
 
 def in_words(metadata: Mapping[bytes, bytes], error: RequestError) -> str:
-    """Return the same as one text, as Go writes an error: for a response that says why only a part was refused."""
+    """Format etcd's status as a Go gRPC error string, for the `cancel_reason` of a watch."""
     code, text = status_of(metadata, error)
     return f"rpc error: code = {code.name.title().replace('_', '')} desc = {text}"

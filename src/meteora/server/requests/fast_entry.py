@@ -1,4 +1,4 @@
-"""The way of a request through the policy to a handler that runs without a task."""
+"""Applies the request policy to unary calls whose handlers run without a task."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -12,7 +12,7 @@ from meteora.server.requests.request import Request
 
 
 class FastEntry:
-    """The entry to one method, for all its requests."""
+    """The fast-path entry point of one method."""
 
     def __init__(self, policy: Policy, rpc: Rpc, handler: Callable[[bytes, Request], Awaitable[bytes | Parts]]) -> None:
         self._policy = policy

@@ -1,16 +1,16 @@
-"""Tells who calls, by the users and roles that are applied on this node, and refuses what a caller may not do.
+"""Authenticates and authorizes callers against the users and roles that this node has applied.
 
 Rules:
 
-- While auth is disabled, every caller is anonymous and may do everything, and no token is looked up.
-- A token is looked up by its digest, so the time that this takes tells nothing about the tokens that exist. The result
-  is cached under Python's keyed hash of the token, for as long as the revision of users and roles is the same.
-- Another member may know a token, or its renewal, that this node does not know yet. So the node refuses a token only
-  after it has caught up with all that was acknowledged before the call.
-- With `--cert-users`, a caller without a token is the user that its certificate names. A token that is not valid never
-  falls back to the certificate.
-- A member proves itself by a secret that only members know, because they have applied the same log. The proof counts on
-  the Raft port alone: a former member knows the secret too, and may no longer have a way to that port.
+- While authentication is disabled, every caller is anonymous and may do everything, and no token is looked up.
+- A token is looked up by its digest, so timing reveals nothing about existing tokens. The result is cached under
+  Python's keyed hash of the token until the auth revision changes.
+- Another member may know a token or a renewal that this node has not applied. So before the node rejects such a token,
+  it catches up with all writes that were acknowledged before the call.
+- With `--cert-users`, a caller without a token is the user that its certificate names. An invalid token never falls
+  back to the certificate.
+- Members authenticate with a proof derived from a secret in the replicated state. Only the Raft port accepts the proof:
+  a former member also knows the secret, but may no longer be able to reach that port.
 """
 
 import asyncio
@@ -28,19 +28,19 @@ from meteora.server.requests.token_renewals import SLACK, TokenRenewals, ttl_ms_
 from meteora.state.users import ROOT, Access, Users
 
 AUTHORIZATION_KEY: Final = "authorization"
-"""The metadata that holds a caller's token, or a member's proof."""
+"""Metadata key for a caller's token or a member's proof."""
 
 TOKEN_KEY: Final = "token"
-"""The metadata that holds the token of etcd's clients."""
+"""Metadata key under which etcd clients send their token."""
 
 TOLD_AGAIN_SECONDS: Final = 60.0
-"""Between two log lines about the same refusal."""
+"""Minimum seconds between log lines about the same rejection."""
 
 MAX_REMEMBERED: Final = 10_000
-"""Tokens whose rights are remembered. With more, all are forgotten and looked up again."""
+"""Maximum number of cached tokens. The cache is cleared when it grows beyond this."""
 
 MIN_USE_PAUSE_SECONDS: Final = 0.25
-"""Seconds between two uses of an open stream's token, whatever TTL the token claims."""
+"""Minimum seconds between refreshes of an open stream's token, whatever TTL the token claims."""
 
 _log = get_logger("users")
 
@@ -70,31 +70,31 @@ class _Known(NamedTuple):
     caller: Caller
     digest: bytes
     ttl_ms: int
-    """Milliseconds that it lives after each use; 0 if its expiry is fixed."""
+    """Milliseconds that the token stays valid after each use; 0 if its expiry is fixed."""
 
 
 class Gate:
-    """The callers of one node."""
+    """Authenticates and authorizes the callers of one node."""
 
     def __init__(self, node: Node, clock: Callable[[], float] = time) -> None:
-        """`clock`: seconds since the epoch, by which tokens expire."""
+        """`clock` returns seconds since the epoch, for token expiry."""
         self._node = node
         self._renewals = TokenRenewals(node, clock)
         self.users = node.users
         self._known: dict[str, _Known] = {}
         self._callers: dict[str, Caller] = {}
-        """The users that tokens and certificates have named."""
+        """Cached callers by user name."""
         self._known_at_revision = 0
         self.unauthenticated = 0
-        """Requests, and operations of batches, that were refused because their caller was not logged in."""
+        """Number of requests and batch operations rejected because the caller was not logged in."""
         self.denied = 0
-        """The same, because no role of the caller permits them."""
+        """Number of requests and batch operations rejected with `PermissionDenied`."""
         self._refusals = OnceLog(_log, again_after_seconds=TOLD_AGAIN_SECONDS)
 
     # Authentication
 
     def identify(self, credential: Credential, *, takes_members: bool = False) -> Caller:
-        """Return the caller, as far as this node knows. `takes_members`: whether a member's proof counts."""
+        """Return the caller according to the local state. `takes_members`: whether to accept a member's proof."""
         if not self.users.is_enabled:
             return ANONYMOUS
         if isinstance(credential, CertificateName):
@@ -122,12 +122,12 @@ class Gate:
         is_root_needed: bool = False,
         takes_members: bool = False,
     ) -> Caller:
-        """Return the caller, by all that was acknowledged before the call.
+        """Return the caller. Catch up first if root is required, or the credential may be newer than the local state.
 
-        Raises `Unauthenticated` or `PermissionDenied`; as `Node.catch_up` if this node can't catch up.
+        Raises `Unauthenticated`, `PermissionDenied`, and the errors of `Node.catch_up`.
         """
         if is_root_needed or (credential and self.users.is_enabled and self._may_be_newer(credential)):
-            # A new token must not be refused, and a right that has ended must not count.
+            # A new token must be accepted, and a revoked role must not count.
             await self._node.catch_up(deadline)
         caller = self.identify(credential, takes_members=takes_members)
         if is_root_needed:
@@ -139,9 +139,9 @@ class Gate:
     # Permissions
 
     def check(self, credential: Credential, access: Access, key: bytes, range_end: bytes = b"") -> None:
-        """Raise `Unauthenticated` or `PermissionDenied` unless the caller may do this with every key of a range.
+        """Raise `Unauthenticated` or `PermissionDenied` unless the caller has `access` to every key of a range.
 
-        Without `range_end` that is `key` alone; see `Ranges.hold`.
+        Without `range_end`, only `key` is checked; see `Ranges.hold`.
         """
         caller = self.identify(credential)
         if not caller.may(access, key, range_end):
@@ -154,7 +154,7 @@ class Gate:
             raise self.refusal(caller, credential, f"may not do that: it needs the role {ROOT}")
 
     def refusal(self, caller: Caller, credential: Credential, why: str) -> Unauthenticated | PermissionDenied:
-        """Count and log that a caller is refused, and return the error. `why` continues "user NAME"."""
+        """Count and log a rejection, and return its error. In the message, `why` follows "user NAME"."""
         if caller.kind is Kind.NOBODY:
             return self._unknown(credential)
         self.denied += 1
@@ -171,7 +171,7 @@ class Gate:
             return PermissionDenied(f"the certificate of {credential.name!r} {why}")
         why = _NOT_VALID if credential else _NEEDS_LOGIN
         self.unauthenticated += 1
-        # No warning: a client logs in, and again when its token has expired, only after a node asks for it.
+        # Not a warning: clients routinely log in, or replace an expired token, only after this error.
         self._refusals.info("a request was refused", why, cause=why)
         return Unauthenticated(why)
 
@@ -211,7 +211,7 @@ class Gate:
         return known
 
     def _find(self, authorization: str) -> _Known | None:
-        # Clients of etcd leave the word out.
+        # etcd clients omit the "Bearer" prefix.
         has_word = authorization[: len(_BEARER)].lower() == _BEARER
         secret = authorization[len(_BEARER) :] if has_word else authorization
         digest = digest_of(secret)
@@ -222,12 +222,12 @@ class Gate:
 
 
 class TokenUse:
-    """Counts a renewable token as used until `close`."""
+    """Keeps a renewable token alive until `close`."""
 
     def __init__(self, gate: Gate, credential: Credential) -> None:
         self._gate = gate
         self._credential = credential
-        # The token's own word is enough for the pause: this node may not know the token yet.
+        # The unverified TTL in the token is good enough for the interval: this node may not know the token yet.
         ttl_ms = ttl_ms_of(credential) if isinstance(credential, str) else 0
         self._pause_seconds = max(ttl_ms / 1000 * SLACK, MIN_USE_PAUSE_SECONDS)
         self._timer = asyncio.get_running_loop().call_later(self._pause_seconds, self._use) if ttl_ms else None
@@ -237,14 +237,14 @@ class TokenUse:
         self._timer = asyncio.get_running_loop().call_later(self._pause_seconds, self._use)
 
     def close(self) -> None:
-        """Use the token for the last time."""
+        """Refresh the token one last time and stop the timer."""
         if self._timer is not None:
             self._timer.cancel()
             self._gate.identify(self._credential)
 
 
 def digest_of(token: str) -> bytes:
-    """Return what the state keeps of a token."""
+    """Return a token's SHA-256 digest, which the state stores instead of the token."""
     return sha256(token.encode()).digest()
 
 

@@ -1,10 +1,10 @@
-"""Sizes of keys, values and batches. Every error here is an `InvalidRequest` that names the limit."""
+"""Size limits for keys, values and batches. Each violation raises an `InvalidRequest` that names the limit."""
 
 from meteora.config import MAX_KEY_BYTES
 from meteora.errors import InvalidRequest
 
 MAX_BATCH_OPERATIONS = 1024
-"""Operations in one call of Batch."""
+"""Maximum number of operations in one `Batch` call."""
 
 
 class Limits:
@@ -19,7 +19,7 @@ class Limits:
             raise InvalidRequest(f"a key must have 1 to {MAX_KEY_BYTES} bytes, this one has {len(key)}")
 
     def check_value(self, value: bytes) -> None:
-        """Raise `InvalidRequest` for a value that is too long."""
+        """Raise `InvalidRequest` for a value that is too large."""
         if len(value) > self.max_value_bytes:
             raise InvalidRequest(
                 f"a value may have at most {self.max_value_bytes} bytes (--max-request-bytes), this one has "

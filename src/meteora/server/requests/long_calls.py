@@ -1,7 +1,7 @@
-"""Calls that last as long as their clients like: they may take only a share of the slots for requests.
+"""Limits long-lived calls to a share of the request slots.
 
-Rule: watches leave slots for locks, both leave slots for keepalives, and all leave slots for short calls. Half of
-the slots that one kind leaves to the next are a reserve for clients with few long calls.
+Rule: watches leave slots for locks, both leave slots for keepalives, and all leave slots for short calls. Half of the
+slots that one kind leaves to the next are a reserve for clients with few long-lived calls.
 """
 
 from math import ceil
@@ -16,13 +16,13 @@ from meteora.server.requests.errors import NOT_APPLIED_METADATA
 WATCHING: Final = 28 / 32
 LOCKING: Final = 29 / 32
 RENEWING: Final = 30 / 32
-"""Shares of the slots that long calls have taken when the node refuses another call of that kind."""
+"""Fraction of the slots held by long-lived calls at which the node rejects a new call of each kind."""
 
 RESERVE: Final = 1 / 64
 
 
 class LongCalls:
-    """The long calls of one port."""
+    """The long-lived calls of one port."""
 
     def __init__(self, bounds: Bounds) -> None:
         self.bounds = bounds
@@ -31,7 +31,7 @@ class LongCalls:
 
 
 class Slots:
-    """The slots of one long call."""
+    """The slots that one long-lived call holds."""
 
     def __init__(self, port: LongCalls, share: float, remote: Remote) -> None:
         self._counts = port.counts
@@ -40,7 +40,7 @@ class Slots:
         self._is_taken = False
 
     def take(self) -> None:
-        """Count the call, or end it with `RESOURCE_EXHAUSTED`."""
+        """Acquire the slots, or fail the call with `RESOURCE_EXHAUSTED`."""
         counts, own = self._counts, self._limits[-1][0]
         for scope, count in self._limits:
             limit, reserve = ceil(self._share * count), 0 if scope is own else int(RESERVE * count)

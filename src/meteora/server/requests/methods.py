@@ -1,6 +1,6 @@
-"""The table of all methods of a node: the caller that each requires, its ports, its limits and its records.
+"""The table of all RPC methods, with each one's required authorization, ports, limits and auditing.
 
-Rule: a node does not start with a method that has no row here.
+Rule: a node does not start if a method has no row here.
 """
 
 from collections.abc import Iterator, Mapping
@@ -13,7 +13,7 @@ from meteora.server.requests import errors, etcd_errors, long_calls
 
 
 class Needs(Enum):
-    """The caller that a method requires while auth is enabled."""
+    """The authorization that a method requires while authentication is enabled."""
 
     NOTHING = "nothing"
     LOGIN = "a login"
@@ -22,41 +22,41 @@ class Needs(Enum):
 
 
 class Trait(Flag):
-    """A fact about a method, or about all methods of a service."""
+    """A property of a method, or of all methods of a service."""
 
     NONE = 0
     KV_PORT = auto()
     RAFT_PORT = auto()
     MAJORITY = auto()
-    """The health service reports the service as serving only while the node reaches a majority."""
+    """The health service reports the service as serving only while the node can reach a quorum."""
     RESERVED = auto()
-    """The service has slots of its own on the KV port, so that it answers under overload."""
+    """The service has reserved slots on the KV port, so it responds under overload."""
     ETCD = auto()
-    """Errors and metadata are etcd's: `token` has the caller's token, and `hasleader` asks for a leader."""
+    """Errors and metadata follow etcd: `token` holds the caller's token, and `hasleader` requires a leader."""
     USERS = auto()
     """The node catches up before it treats auth as disabled: the cluster may have just enabled it."""
     WHILE_CLOSED = auto()
     """A new member serves the method before it has caught up. The method shows clients no keys, members or users."""
     WITHOUT_LEADER = auto()
-    """The policy admits a login to this method for root. The handler catches up if it can, and checks the role."""
+    """The policy requires only a login for this root-only method. The handler tries to catch up and checks the role."""
     OF_MEMBERS = auto()
     """The policy admits a member's valid proof without catching up, so the call waits for no unapplied write."""
     CONTEXT = auto()
-    """The handler takes the `ServerCall` and no `Request`: it belongs to another project, or to the transport."""
+    """The handler takes a `ServerCall` instead of a `Request`, because it belongs to a library or the transport."""
     FAST = auto()
     """The handler runs without a task, and its messages are encoded: see `meteora.rpc.host.driver`."""
     DUPLEX = auto()
     """The handler takes the call and the `Request`, and returns a `Conversation`."""
     UNAUDITED = auto()
-    """The method only reads, or renews a lease, and is no administration. The audit log has all others."""
+    """The audit log omits the method: it only reads or renews a lease, and is not administrative."""
     COUNTED = auto()
-    """The status page counts and times the method's calls as requests of clients."""
+    """The status page counts and times the method's calls as client requests."""
     LASTS = auto()
-    """The call is a stream, or waits for other clients, so a long call is not a slow one."""
+    """The call is a stream or waits for other clients, so a long duration does not count as slow."""
     WATCHING = auto()
     LOCKING = auto()
     RENEWING = auto()
-    """The call takes a slot from the share of this name: see `long_calls`."""
+    """The call counts against the slot share of the same name in `long_calls`."""
 
 
 _SHARES: Final = {
@@ -67,7 +67,7 @@ _SHARES: Final = {
 
 
 class Rpc:
-    """The row of one method. The attributes hold the traits that each request needs, because a `Flag` is slow."""
+    """The table row of one method. Frequently used traits are copied to attributes, because `Flag` is slow."""
 
     def __init__(self, service: str, method: str, needs: Needs, traits: Trait) -> None:
         self.service = service
@@ -80,11 +80,11 @@ class Rpc:
         self.is_served_while_closed = Trait.WHILE_CLOSED in traits
         self.is_audited = Trait.UNAUDITED not in traits
         self.is_brief = needs in (Needs.KEYS, Needs.LOGIN) and Trait.LASTS not in traits
-        """Whether the method waits only for the cluster, so that a long call is a slow one."""
+        """Whether the method waits only for the cluster, so a long duration counts as slow."""
         self.share = next((share for trait, share in _SHARES.items() if trait in traits), None)
-        """Share of the slots that long calls have taken when the node refuses this one; None for a short call."""
+        """Fraction of the slots held by long-lived calls at which this method is rejected; None for no limit."""
         self.raise_status = etcd_errors.raise_status if self.is_of_etcd else errors.raise_status
-        """Raises the status and the words that clients of this API expect for an error."""
+        """Raises the status and message that this API's clients expect for an error."""
         if action := etcd_errors.BEFORE_EVENTS.get(f"/{self.name}"):
             self.raise_status = partial(etcd_errors.raise_repeatable_status, action)
 
@@ -102,7 +102,7 @@ _OF_AUTH: Final = {
     "AuthEnable": (Needs.ROOT, Trait.NONE),
     "AuthDisable": (Needs.ROOT, Trait.NONE),
     "UserAdd": (Needs.ROOT, Trait.NONE),
-    # Users may look at themselves and at their own roles: see `Request.ensure_own`.
+    # Users may read their own record and their own roles: see `Request.ensure_own`.
     "UserGet": (Needs.LOGIN, Trait.NONE),
     "UserList": (Needs.ROOT, Trait.NONE),
     "UserDelete": (Needs.ROOT, Trait.NONE),
@@ -116,7 +116,7 @@ _OF_AUTH: Final = {
     "RoleGrantPermission": (Needs.ROOT, Trait.NONE),
     "RoleRevokePermission": (Needs.ROOT, Trait.NONE),
 }
-"""The methods of both services of users and roles."""
+"""The methods shared by etcd's and Meteora's auth services."""
 
 _ROWS: Final = (
     *_service(
@@ -157,7 +157,7 @@ _ROWS: Final = (
         Usage=(Needs.KEYS, Trait.UNAUDITED | Trait.LASTS),
         Top=(Needs.ROOT, Trait.NONE),
     ),
-    # Clients know only KV addresses, and ask for the members there.
+    # Clients know only KV addresses, so the KV port must serve the member list too.
     *_service(
         "meteora.raft.RaftService",
         _BOTH_PORTS | Trait.RESERVED,
@@ -166,7 +166,7 @@ _ROWS: Final = (
         ChangeConfig=(Needs.ROOT, Trait.NONE),
         TransferLeadership=(Needs.ROOT, Trait.NONE),
     ),
-    # Users do not say which node is a member: docs/reference/security.md has what protects the Raft port.
+    # User authentication does not cover peers: see docs/reference/security.md for how to protect the Raft port.
     *_service(
         "meteora.peer.PeerService",
         Trait.RAFT_PORT,
@@ -174,7 +174,7 @@ _ROWS: Final = (
         SendSnapshot=(Needs.NOTHING, Trait.WHILE_CLOSED | Trait.CONTEXT | Trait.LASTS),
         Join=(Needs.NOTHING, Trait.WHILE_CLOSED),
         Meet=(Needs.NOTHING, Trait.WHILE_CLOSED | Trait.UNAUDITED),
-        # The other members prove themselves. A user could bypass the check of a lease's keys here.
+        # Members authenticate with their proof. Otherwise any user could bypass the permission check on a lease's keys.
         Leases=(Needs.ROOT, Trait.OF_MEMBERS | Trait.UNAUDITED),
         UsersTurn=(Needs.ROOT, Trait.OF_MEMBERS | Trait.UNAUDITED),
     ),

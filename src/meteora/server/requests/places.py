@@ -1,6 +1,6 @@
-"""The places for the costly calls of one method.
+"""Concurrency limits for expensive methods.
 
-Rule: no user can take all places, and users without the role root take none of root's.
+Rule: no user can take all slots, and non-root users take none of root's.
 """
 
 from collections import Counter
@@ -12,20 +12,20 @@ from meteora.server.requests.caller import Caller
 
 
 class Places:
-    """The places of one method at one node."""
+    """The concurrency slots of one method on one node."""
 
     def __init__(self, work: str, *, each: int, total: int) -> None:
-        """`each`: calls of one user; `total`: calls of all users without the role root. `work` names it in errors."""
+        """`each` limits calls per user, and `total` those of all non-root users. `work` names the method in errors."""
         self._work = work
         self._each = each
         self._total = total
         self._of_users: Counter[str] = Counter()
         self._of_others = 0
-        """Calls of users without the role root."""
+        """Number of running calls by non-root users."""
 
     @contextmanager
     def taken_by(self, caller: Caller) -> Iterator[None]:
-        """Hold a place while a block runs. Raises `Overloaded`. Without auth, all callers count as one root."""
+        """Hold a slot during a block. Raises `Overloaded`. With auth disabled, all callers count as one root user."""
         user, is_other = caller.user, int(not caller.may_everything)
         if self._of_users[user] >= self._each or (is_other and self._of_others >= self._total):
             raise Overloaded(

@@ -10,16 +10,18 @@ from meteora.server.requests.gate import Gate
 from meteora.server.requests.limits import Limits
 
 ANSWER_MARGIN_SECONDS: Final = 0.25
-"""Time that is kept before a client's own deadline, so that the client gets an answer and not its own time-out: two
-ticks, and the way back."""
+"""Seconds by which the node's deadline precedes the client's, so the client gets a response before it times out.
+
+This covers two ticks and the return trip.
+"""
 
 
 class _NoLeader(NotApplied):
-    """This node forwards nothing, and no leader is known that the client could ask."""
+    """Forwarding is disabled, and there is no known leader to redirect the client to."""
 
 
 class Policy:
-    """The policy of one node; see the package for the way of a request through it."""
+    """The request policy of one node. The package docstring describes a request's path."""
 
     def __init__(
         self,
@@ -32,10 +34,10 @@ class Policy:
         cluster_id: int = 0,
         has_cert_users: bool = False,
     ) -> None:
-        """`forwards`: this node serves clients while another one leads; False with `--no-forward`."""
+        """`forwards`: whether a follower forwards requests to the leader; False with `--no-forward`."""
         self.node = node
         self.cluster = b"%016x" % cluster_id
-        """The id of this node's cluster, as requests name it."""
+        """The cluster id in the format of the request metadata."""
         self.users = node.users
         self.gate = gate
         self.limits = limits
@@ -47,14 +49,14 @@ class Policy:
         self._loop = asyncio.get_running_loop()
 
     def deadline(self, remaining_seconds: float | None) -> float:
-        """Return when to give a request up, in the loop's time. Its client waits so long; None: for ever."""
+        """Return a request's deadline in loop time. `remaining_seconds` is the client's timeout, if it has one."""
         return deadline_after(remaining_seconds, self.timeout_seconds, self._loop.time())
 
     async def is_served_here(self, deadline: float, *, forwards: bool) -> bool:
-        """Wait until this node may serve what needs the leader. False if the client has to ask the leader itself.
+        """Wait until this node can serve a request that needs the leader. Return False to redirect the client.
 
-        A node that was out of touch catches up first: its state may say that a caller has a right that has ended.
-        Raises `NotApplied` or `Overloaded`.
+        A node that has fallen behind catches up first, because its state may still contain a revoked permission. Raises
+        `NotApplied` or `Overloaded`.
         """
         node = self.node
         if not forwards:
@@ -67,7 +69,7 @@ class Policy:
         return forwards or node.leads
 
     def unserved(self, cause: NotApplied | Overloaded, *, may_be_applied: bool) -> RequestError:
-        """Return the error of a write for which `is_served_here` raised `cause`; it may have been sent before."""
+        """Return the error for a write whose `is_served_here` raised `cause`. A retry `may_be_applied` anyway."""
         if not isinstance(cause, _NoLeader):
             return self.node.unanswered(cause, may_be_applied=may_be_applied)
         return (
@@ -78,7 +80,7 @@ class Policy:
 
 
 def deadline_after(remaining_seconds: float | None, longest_seconds: float, now: float) -> float:
-    """Return the deadline of a request at `now`. Its client waits for `remaining_seconds`; None: for ever."""
+    """Return the deadline of a request that starts at `now`. `remaining_seconds` is the client's timeout, if any."""
     if remaining_seconds is None or remaining_seconds >= longest_seconds + ANSWER_MARGIN_SECONDS:
         return now + longest_seconds
     return now + max(remaining_seconds - ANSWER_MARGIN_SECONDS, remaining_seconds / 2)

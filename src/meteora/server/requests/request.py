@@ -1,11 +1,11 @@
-"""One request on its way through the policy: its deadline, its caller's rights, and whether this node may serve it.
+"""The policy state of one request: its deadline, its caller's permissions, and whether this node may serve it.
 
 Rules:
 
-- A right counts by the state that the request is served from. So a handler calls `recheck` after it has waited.
-- A new member judges no caller until it has caught up: its state may be from before auth was enabled.
-- A write is judged by users that have all changes acknowledged before it began (`meteora.node.requests.rights`).
-  So is a linearizable read that this node's own users would deny.
+- Permissions must hold in the state that serves the request, so a handler calls `recheck` after it has waited.
+- A new member authorizes no caller until it has caught up: its state may predate the enabling of authentication.
+- A write is authorized against all auth changes acknowledged before it began (`meteora.node.requests.rights`). So is a
+  linearizable read that the local state would deny.
 """
 
 import asyncio
@@ -65,13 +65,13 @@ class Request(Record):
             why = f"belongs to another cluster, {policy.cluster.decode()}"
             raise aborted(grpc.StatusCode.UNAVAILABLE, why, OTHER_CLUSTER_METADATA)
         self.deadline = deadline_after(timeout_seconds, policy.timeout_seconds, self.began_at)
-        """Time in the event loop's clock at which the node gives up."""
+        """The loop time at which the request times out."""
         self.client: Client = remote.peer
-        """The client in whose turns the node serves this request."""
+        """The client that this request belongs to for fair scheduling."""
         self.is_identified = False
-        """Whether the service has asked who calls."""
+        """Whether the handler has tried to identify the caller."""
         self.wants_leader = is_of_etcd and b"hasleader" in metadata and metadata[b"hasleader"] == b"true"
-        """Whether the caller wants no answer from a node that knows no leader."""
+        """Whether the caller requires the node to have a leader (etcd's `hasleader` metadata)."""
         name = _TOKEN if is_of_etcd and _TOKEN in metadata else _AUTHORIZATION
         self._credential: Credential = None
         if name in metadata:
@@ -85,7 +85,7 @@ class Request(Record):
         self._caller: Caller | None = None
         self._call: ServerCall | None = None
         self.may_outlast_token = False
-        """Whether the call is a stream, or has a task. Each check then looks at its token again."""
+        """Whether the call is a stream or has a task. If so, each check validates the token again."""
         self._obstacle: NotApplied | Overloaded | None = None
         """The reason why `wait` found no leader, or could not catch up."""
         self._is_here = True
@@ -94,13 +94,13 @@ class Request(Record):
         """Whether the admission has shown that this node has all writes that were acknowledged before the request."""
 
     def attach(self, call: ServerCall, *, takes_members: bool) -> None:
-        """Note the call of a request with a task. `takes_members`: it came by the port on which members prove it."""
+        """Attach the call of a request that runs in a task. `takes_members`: whether it arrived on the Raft port."""
         self._call = call
         self.may_outlast_token = True
         self.is_of_peer = takes_members
         self.is_forwarded = self.was_forwarded and takes_members
         if takes_members and isinstance(self._credential, CertificateName):
-            # The CA of the peers names no users.
+            # Certificates from the peer CA do not identify users.
             self._credential = None
 
     @property
@@ -116,13 +116,13 @@ class Request(Record):
 
     @property
     def uses_reserve(self) -> bool:
-        """Whether the caller says that its write serves to free space."""
+        """Whether the caller marked its write as needed to free space."""
         return b"meteora-reserve" in self.metadata and self.metadata[b"meteora-reserve"] == b"true"
 
     def reachable(self, address: str) -> str:
-        """Return where the caller reaches a member that advertises `address`.
+        """Return the address at which the caller can reach a member that advertises `address`.
 
-        One that advertises a wildcard address is on the same machine as this node: nobody else could be its peer.
+        A member that advertises a wildcard address must be on this node's host, or this node could not reach it.
         """
         host, _, port = address.rpartition(":")
         if not is_wildcard(host.strip("[]")):
@@ -130,31 +130,31 @@ class Request(Record):
         return str(Address(self.call.called_host() or gethostname(), int(port)))
 
     def request_id(self) -> RequestId | None:
-        """Return the id that the metadata gives a write; None if it gives none. Raises `InvalidRequest`."""
+        """Return the request id in the metadata, or None. Raises `InvalidRequest` if it is malformed."""
         return parse_request_id(self.metadata[_REQUEST_ID]) if _REQUEST_ID in self.metadata else None
 
     # Permissions
 
     @property
     def have_users_changed(self) -> bool:
-        """Whether users, roles or the need to log in have changed since the request came."""
+        """Whether the auth revision has changed since the request arrived."""
         return self._policy.users.revision != self._users_revision
 
     def caller(self) -> Caller:
-        """Return the caller, by the users and roles of this moment."""
+        """Return the caller according to the current users and roles."""
         if self._caller is None or self.may_outlast_token or self.have_users_changed:
             self._caller = self._policy.gate.identify(self._credential, takes_members=self.is_of_peer)
             self.user = self.user or self._caller.user
         return self._caller
 
     def identified_user(self) -> str:
-        """Return the user by the users of this moment."""
+        """Return the caller's user name; empty if it has none or authentication is disabled."""
         return self.caller().user if self._policy.users.is_enabled else ""
 
     def ensure_may(self, access: Access, key: bytes, range_end: bytes = b"") -> None:
-        """Raise `Unauthenticated` or `PermissionDenied` unless the caller has access to a key, or to all of a range.
+        """Raise `Unauthenticated` or `PermissionDenied` unless the caller has access to a key or a whole range.
 
-        Raises `InvalidRequest` for a key that no request may name.
+        Raises `InvalidRequest` for a key that is empty or too long.
         """
         policy = self._policy
         if policy.users.is_enabled and not self.caller().may(access, key, range_end):
@@ -164,7 +164,7 @@ class Request(Record):
             policy.limits.check_key(range_end)
 
     def authorize(self) -> None:
-        """Raise as `ensure_may` unless the caller may do all that the `subject` names: a query, or every branch."""
+        """Call `ensure_may` for all keys of `subject`: a query, or every branch of a transaction."""
         subject = self.subject
         if isinstance(subject, Query):
             self.ensure_may(Access.READ, subject.key, subject.end)
@@ -174,12 +174,12 @@ class Request(Record):
             self.ensure_may(access, key, end)
 
     def recheck(self) -> None:
-        """Authorize the request again if users have changed: the entries that it waited for may have ended a right."""
+        """Authorize the request again if users or roles have changed: a permission may have been revoked."""
         if self.have_users_changed:
             self.authorize()
 
     def recheck_applied(self) -> None:
-        """Do the same for an applied write, but raise `OutcomeUnknown`: a client would repeat a refused write."""
+        """Recheck an applied write. A denial raises `OutcomeUnknown`, since a client would repeat a rejected write."""
         try:
             self.recheck()
         except (Unauthenticated, PermissionDenied):
@@ -187,7 +187,7 @@ class Request(Record):
             raise OutcomeUnknown(lost) from None
 
     def ensure_allowed(self) -> None:
-        """Raise `Unauthenticated` or `PermissionDenied` unless the caller is still what the method needs."""
+        """Raise `Unauthenticated` or `PermissionDenied` unless the caller still has the required login or root role."""
         needs = self.rpc.needs
         if needs is Needs.ROOT:
             self._policy.gate.ensure_root(self.caller(), self._credential)
@@ -195,21 +195,21 @@ class Request(Record):
             raise self.refusal("is not logged in")
 
     def ensure_own(self, is_own: Callable[[Caller], bool]) -> None:
-        """Raise the same unless the caller may do everything, or asks about what is its own."""
+        """Raise `Unauthenticated` or `PermissionDenied` unless the caller has full access or satisfies `is_own`."""
         caller = self.caller()
         if not (caller.may_everything or (caller.kind is Kind.USER and is_own(caller))):
             raise self._policy.gate.refusal(caller, self._credential, "may view only its own account and roles")
 
     async def ensure_root(self) -> None:
-        """Raise as `admit` unless the caller has the role root: for a method of which only some requests need it."""
+        """Require the root role, for a method where only some requests need it. Raises the errors of `Gate.admit`."""
         await self._policy.gate.admit(self._credential, self.deadline, is_root_needed=True)
 
     def refusal(self, why: str) -> RequestError:
-        """Return the error for a caller that lacks a right. `why` continues "user NAME"."""
+        """Return the error for a caller that lacks a permission. In the message, `why` follows "user NAME"."""
         return self._policy.gate.refusal(self.caller(), self._credential, why)
 
     def ensure_fits(self, value: bytes) -> None:
-        """Raise `InvalidRequest` for a value that is too long."""
+        """Raise `InvalidRequest` for a value that is too large."""
         self._policy.limits.check_value(value)
 
     def ensure_count(self, operations: int) -> None:
@@ -220,7 +220,7 @@ class Request(Record):
 
     @contextmanager
     def part_timeout(self) -> Iterator[None]:
-        """Cancel the call if its client takes too long for the part of a response that is yielded within."""
+        """Cancel the call if the client takes too long to read the message that the block yields."""
         task = self.call.task
         assert task is not None
         timer = asyncio.get_running_loop().call_later(PART_TIMEOUT_SECONDS, task.cancel)
@@ -230,21 +230,21 @@ class Request(Record):
             timer.cancel()
 
     def next_deadline(self) -> float:
-        """Return when to give up the next request of a lasting stream, in the loop's time."""
+        """Return a fresh deadline, in loop time, for the next step of a long-lived call."""
         return self._policy.deadline(None)
 
     def using_token(self) -> TokenUse:
-        """Keep the caller's token alive until the result is closed, if it is one of etcd's API."""
+        """Keep the caller's token alive until the result is closed. Only tokens from etcd's API are renewable."""
         return TokenUse(self._policy.gate, self._credential)
 
     def permissions(self) -> StreamPermissions:
-        """Return what the caller may do from now on, for a stream that outlasts its token."""
+        """Return a live view of the caller's permissions, for a call that may outlast its token."""
         return StreamPermissions(self._policy.gate, self._credential)
 
     # Admission
 
     async def admit(self) -> None:
-        """Let only a caller pass that is what the method needs. Raises as `Gate.admit`."""
+        """Check that the caller meets the method's `Needs`. Raises the errors of `Gate.admit`."""
         self.awaits_admission = True
         await self._admit()
         self.awaits_admission = False
@@ -259,8 +259,8 @@ class Request(Record):
         if rpc.is_of_users and needs is Needs.LOGIN:
             await policy.node.catch_up(self.deadline)
         if not policy.node.users.is_enabled and not rpc.is_of_users:
-            # Auth may be enabled without this node knowing it. Requests that change data catch up, and are checked
-            # again.
+            # Authentication may have been enabled by an entry that this node has not applied. Requests that change data
+            # catch up and are checked again.
             return
         if Trait.OF_MEMBERS in rpc.traits and self.caller() is MEMBER:
             return
@@ -271,9 +271,9 @@ class Request(Record):
         self.user = caller.user
 
     async def admit_read(self, *ranges: tuple[bytes, bytes], serializable: bool = False) -> bool:
-        """Identify the caller, and wait until this node may judge and serve a read of `ranges`.
+        """Identify the caller, and wait until this node can authorize and serve a read of `ranges`.
 
-        Returns and raises as `reads_here`.
+        See `reads_here` for the result and the errors.
         """
         if self._must_wait(not serializable):
             await self.wait(not serializable)
@@ -282,7 +282,7 @@ class Request(Record):
         return self.reads_here(serializable)
 
     async def admit_reads(self, ranges: Iterable[tuple[bytes, bytes]]) -> None:
-        """After `wait`, do the same for the linearizable reads of a batch. `reads_here` raises."""
+        """Admit a batch's linearizable reads, after `wait`. Errors are deferred to `reads_here`."""
         if not self._may_read(ranges):
             await self._confirm_rights()
 
@@ -293,10 +293,10 @@ class Request(Record):
     async def admit_write(
         self, *, is_retry: bool = False, at_once: bool = False, needs: Iterable[Need] | None = None
     ) -> bool:
-        """Do the same for a write, and wait until the node may judge it. Returns and raises as `writes_here`.
+        """Identify the caller, and wait until this node can authorize a write. See `writes_here` for the result.
 
-        `at_once`: the handler queues the write before its next `await`. That saves a leader a round of heartbeats.
-        `needs`: the permissions that the handler will check, if they are not those of the `subject`.
+        - `at_once`: the handler queues the write before its next `await`. This saves the leader a heartbeat round.
+        - `needs`: the permissions that the handler will check, if they differ from those of `subject`.
         """
         if self._must_wait(True):
             await self.wait(True)
@@ -308,7 +308,7 @@ class Request(Record):
         return self.writes_here(is_retry)
 
     async def admit_writes(self, needs: Iterable[Need]) -> None:
-        """After `wait`, do the same for the writes of a batch, which are queued at once. `writes_here` raises."""
+        """Admit a batch's writes, after `wait`. Queue them immediately. Errors are deferred to `writes_here`."""
         if not self._policy.node.rights.are_known_as_leader() or self._lacks(needs):
             await self._confirm_rights()
 
@@ -331,9 +331,9 @@ class Request(Record):
         self.awaits_admission = False
 
     async def take_write(self, *, at_once: bool = False) -> RequestId | None:
-        """Wait until this node may take a write that names itself in the metadata, if at all. Return that name.
+        """Admit a write, and return the request id from its metadata, if any.
 
-        Raises as `admit_write` and `ensure_allowed`, and `InvalidRequest`.
+        Raises `InvalidRequest`, and the errors of `admit_write` and `ensure_allowed`.
         """
         request_id = self.request_id()
         await self.admit_write(is_retry=request_id is not None and request_id.retry, at_once=at_once)
@@ -341,9 +341,9 @@ class Request(Record):
         return request_id
 
     def reads_here(self, serializable: bool) -> bool:
-        """Return whether this node serves an admitted read; False if the client has to ask the leader itself.
+        """Return whether this node serves an admitted read; False if the client must be redirected to the leader.
 
-        Raises the `NotApplied` or `Overloaded` that `wait` came to.
+        For a linearizable read, raises any `NotApplied` or `Overloaded` that admission deferred.
         """
         if serializable:
             return True
@@ -352,7 +352,10 @@ class Request(Record):
         return self._is_here
 
     def writes_here(self, is_retry: bool) -> bool:
-        """Do the same for a write. A retry may be applied whatever happens here, and so gets `OutcomeUnknown`."""
+        """Return whether this node serves an admitted write, or raise the error that admission deferred.
+
+        For a retry, that error is `OutcomeUnknown`, because an earlier attempt may be applied.
+        """
         if self._obstacle is not None:
             raise self.unserved(self._obstacle, may_be_applied=is_retry)
         return self._is_here
@@ -369,9 +372,10 @@ class Request(Record):
         )
 
     async def wait(self, needs_leader: bool) -> None:
-        """Wait until this node knows the caller and, with `needs_leader`, until its state is recent.
+        """Identify the caller and, with `needs_leader`, wait until this node's state is recent.
 
-        Raises `Unauthenticated`. With `needs_leader`, `reads_here` and `writes_here` raise the other errors.
+        Raises `Unauthenticated`. With `needs_leader`, a failure to catch up is deferred to `reads_here` and
+        `writes_here`.
         """
         self.awaits_admission = True
         await self.wait_for_wanted_leader()
@@ -387,7 +391,7 @@ class Request(Record):
         self.awaits_admission = False
 
     async def wait_for_wanted_leader(self) -> None:
-        """Outlast an election if the caller `wants_leader`: Kubernetes reopens all watches of a killed node at once."""
+        """Wait out an election if the caller `wants_leader`: Kubernetes reopens a killed node's watches immediately."""
         node = self._policy.node
         if self.wants_leader and not node.leader_id:
             has_leader = await node.leadership.wait_for_leader(min(self.deadline, node.watches.leaderless_at))
@@ -395,9 +399,9 @@ class Request(Record):
                 raise NotApplied("no leader, and the caller requires one: nothing was done")
 
     async def identify(self) -> None:
-        """Wait until this node knows the caller, so that `ensure_may` judges it rightly.
+        """Identify the caller for `ensure_may`, catching up first if necessary.
 
-        Raises `Unauthenticated`; `NotApplied` or `Overloaded` if this node has to catch up for it and can't.
+        Raises `Unauthenticated` or `PermissionDenied`; `NotApplied` or `Overloaded` if the node fails to catch up.
         """
         self.is_identified = True
         await self._policy.node.opening.wait(self.deadline)
@@ -429,7 +433,10 @@ def _needs_of(subject: object) -> list[Need]:
 
 
 def _certificate_name(remote: Remote, metadata: dict[bytes, bytes]) -> CertificateName | None:
-    """Return the name in the caller's certificate. A browser shows it for any page, so only the node's own get it."""
+    """Return the common name of the client certificate, or None.
+
+    Cross-origin requests get None, because a browser presents the certificate on behalf of any page.
+    """
     certificate = remote.certificate
     is_other_page = b"origin" in metadata and metadata.get(b"sec-fetch-site") != b"same-origin"
     if certificate is None or not certificate.common_name or is_other_page:

@@ -1,7 +1,7 @@
-"""Request ids in the metadata of a call: for writes by APIs whose messages have no field for them.
+"""Request ids in call metadata, for APIs whose write messages have no field for them.
 
-`meteora-request-id` has client id, sequence, first outstanding sequence, and 1 for a retry, else 0: decimal numbers
-with hyphens between them, which mean the same as the fields of `meteora.kv.RequestId`.
+`meteora-request-id` consists of four decimal numbers separated by hyphens: client id, sequence, first outstanding
+sequence, and a retry flag (1 or 0). They correspond to the fields of `meteora.kv.RequestId`.
 """
 
 from typing import Final
@@ -18,7 +18,7 @@ _MAX_BYTES: Final = 64
 
 
 def parse_request_id(text: bytes) -> RequestId:
-    """Return the id that a value of `meteora-request-id` means. Raise `InvalidRequest` if it is malformed."""
+    """Parse a `meteora-request-id` value. Raises `InvalidRequest` if it is malformed."""
     parts = text.split(b"-")
     if len(parts) == len(RequestId._fields) and len(text) <= _MAX_BYTES and all(part.isdigit() for part in parts):
         client_id, sequence, first_outstanding, retry = int(parts[0]), int(parts[1]), int(parts[2]), parts[3]

@@ -1,11 +1,11 @@
-"""The server that services are registered with: each request passes the policy before its handler is called.
+"""The server that services are registered with. Each request passes the policy before its handler is called.
 
 Rules:
 
-- A method that `methods` does not name can't be registered.
-- A handler is a coroutine that takes the message and a `Request`. It raises its errors, and the policy gives them their
-  status.
-- A method whose callers need access to keys must ask who calls, or its answer is not sent.
+- A method without a row in `methods` can't be registered.
+- A handler takes the message and a `Request`, unless its traits specify otherwise. The policy converts its exceptions
+  to statuses.
+- The handler of a `Needs.KEYS` method must identify the caller, or its response is not sent.
 """
 
 import inspect
@@ -29,12 +29,12 @@ from meteora.server.requests.request import Request
 
 
 class PolicyServer:
-    """Takes services for a server, and has each of their requests pass the policy."""
+    """A wrapper for an `RpcServer` that applies the policy to the requests of its services."""
 
     def __init__(
         self, server: RpcServer, policy: Policy, *, takes_members: bool, long_calls: LongCalls | None = None
     ) -> None:
-        """`takes_members`: members prove themselves to one another on this server's port."""
+        """`takes_members`: whether this port accepts a member's proof as a credential."""
         self._server = server
         self._policy = policy
         self._takes_members = takes_members
@@ -43,14 +43,14 @@ class PolicyServer:
         server.refuse_by(refusal_code)
 
     def serve(self, add: Callable[[Any, Any], None], service: object) -> None:
-        """Serve a service by the function that is generated for it. Its handlers take what `methods` says of them."""
+        """Register a service with its generated `add` function. Its handlers must match their traits in `methods`."""
         add(service, self)
 
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
-        """Do nothing: generated code registers the same by `add_registered_method_handlers`, which names it."""
+        """Do nothing: generated code also passes these handlers, by name, to `add_registered_method_handlers`."""
 
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Any]) -> None:
-        """Serve these methods to callers that are what the methods need."""
+        """Wrap these handlers in the policy and register them."""
         rpcs = {name: rpc_of(service_name, name) for name in method_handlers}
         fast = {
             name: FastEntry(self._policy, rpcs[name], handler.unary_unary).serve
@@ -91,7 +91,7 @@ class PolicyServer:
 
     @contextmanager
     def _request(self, rpc: Rpc, message: object, call: ServerCall) -> Iterator[Request]:
-        """Yield the request of a call. At its end, pass its record to the journal, and give its error a status."""
+        """Yield a call's `Request`. On exit, pass its record to the journal and convert any error to a status."""
         request = Request(self._policy, rpc, call.metadata, call.time_remaining(), call.stream)
         request.attach(call, takes_members=self._takes_members)
         request.message = message
@@ -137,7 +137,7 @@ class PolicyServer:
                         async for response in responses:
                             ensure_asked(request)
                             yield response
-                            del response  # An idle stream must not keep it.
+                            del response  # An idle stream must not keep it in memory.
 
         is_generator = inspect.isasyncgenfunction(behaviour)
         return _FACTORIES[handler.request_streaming, handler.response_streaming](
@@ -148,17 +148,17 @@ class PolicyServer:
 
 
 class Ports:
-    """Takes services for all ports of a node, and serves each on the ports that its rows name."""
+    """Registers each service on the ports that the method table specifies."""
 
     def __init__(self, servers: Mapping[Trait, PolicyServer]) -> None:
         self._servers = servers
 
     def serve(self, add: Callable[[Any, Any], None], service: object) -> None:
-        """Serve a service by the function that is generated for it."""
+        """Register a service with its generated `add` function."""
         add(service, self)
 
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
-        """Do nothing, as `PolicyServer`."""
+        """Do nothing; see `PolicyServer.add_generic_rpc_handlers`."""
 
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Any]) -> None:
         """Pass these methods to the servers of their ports."""
@@ -171,7 +171,7 @@ def _in_task(serve: FastHandler) -> Any:
     """Return the handler for the requests to a fast method that don't arrive on the fast path."""
 
     async def answer(message: Any, call: ServerCall) -> bytes | Parts:
-        # Plain HTTP passes a message that it has made from JSON.
+        # The JSON gateway passes a decoded message.
         encoded = message if isinstance(message, bytes) else message.SerializeToString()
         return await serve(encoded, call.metadata, call.time_remaining(), call.stream)
 
@@ -179,7 +179,7 @@ def _in_task(serve: FastHandler) -> Any:
 
 
 def _kept_encoded(serialize: Any) -> Any:
-    """Serialize those responses that are not encoded: handlers encode long ones, and those that many clients get."""
+    """Wrap a serializer to pass encoded responses through. Handlers encode large and shared responses themselves."""
     return lambda response: response if isinstance(response, bytes | Parts | Messages) else serialize(response)
 
 

@@ -1,8 +1,8 @@
-"""The permissions of a lasting call's caller, which are checked again after each change of users or roles.
+"""The permissions of a long-lived call, rechecked after each change to users or roles.
 
-Its token was valid when the stream began, and may expire while it goes on. So the user counts from then on: a user that
-is deleted, or has another password, may do nothing more by a stream from before. The user of a certificate counts
-for as long as it exists.
+The caller's token may expire while the stream is open, so once the token is accepted, the stream is tied to its user.
+The stream loses access when that user is deleted or its password changes. A certificate user stays logged in for as
+long as the user exists.
 """
 
 from meteora.errors import RequestError
@@ -39,7 +39,7 @@ class StreamPermissions:
         return before != self._judged_at_revision
 
     def is_logged_in(self) -> bool:
-        """Return whether the caller is a user, or needs to be none."""
+        """Return whether the caller is logged in or authentication is disabled."""
         revision = self._gate.users.revision
         if revision != self._found_at_revision:
             self._caller, self._found_at_revision = self._find(), revision
@@ -52,7 +52,7 @@ class StreamPermissions:
         return self._caller
 
     def refusal(self, why: str) -> RequestError:
-        """As `Gate.refusal`."""
+        """Count and log a rejection, and return its error; see `Gate.refusal`."""
         return self._gate.refusal(self._caller, self._credential, why)
 
     def ensure_may(self, access: Access, key: bytes, range_end: bytes = b"") -> None:

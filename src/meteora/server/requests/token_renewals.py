@@ -1,4 +1,4 @@
-"""Keeps the tokens of etcd's API alive while they are used: many of its clients log in only once.
+"""Keeps the tokens of etcd's API alive while they are used, because many etcd clients log in only once.
 
 Such a token is `SECRET.TTL`, with the TTL in milliseconds. The stored digest covers both, so a caller can't change the
 TTL. A node renews a token by writing a later expiry to the replicated state, as a login does.
@@ -6,8 +6,8 @@ TTL. A node renews a token by writing a later expiry to the replicated state, as
 Rules:
 
 - A token is valid for its TTL after each use. No request waits for a renewal.
-- A renewal names the revision of users at which the token existed. So it never revives a token that has ended with its
-  user or its password.
+- A renewal is conditional on an auth revision at which the token existed. So it never revives a token that was revoked
+  by a user deletion or a password change.
 """
 
 import asyncio
@@ -21,39 +21,39 @@ from meteora.state.result import WriteResult
 from meteora.state.users import Change, Token
 
 SLACK: Final = 0.25
-"""The share of its TTL by which a token's stored expiry lies later than it must. Uses in that time write nothing."""
+"""Fraction of the TTL that is added to a token's stored expiry. Uses within that time need no write."""
 
 MAX_AT_ONCE: Final = 500
-"""Tokens in one write: a few milliseconds of applying."""
+"""Maximum tokens per write. Applying them takes a few milliseconds."""
 
 ATTEMPT_SECONDS: Final = 2.0
 PAUSE_SECONDS: Final = 0.1
 """Seconds between a failed write and the next one."""
 
 _MAX_TTL_DIGITS: Final = 12
-"""Thirty years. A token that lives longer needs no renewal."""
+"""Maximum digits of a TTL in milliseconds: about thirty years. A longer-lived token needs no renewal."""
 
 
 def renewable(secret: str, ttl_seconds: float) -> str:
-    """Return a token that lives while it is used."""
+    """Return a token that is renewed on use."""
     return f"{secret}.{round(ttl_seconds * 1000)}"
 
 
 def ttl_ms_of(token: str) -> int:
-    """Return how long a token claims to live after each use; 0 if its expiry is fixed."""
+    """Return the unverified TTL in a token, in milliseconds; 0 if its expiry is fixed."""
     ttl_ms = token.partition(".")[2]
     return int(ttl_ms) if len(ttl_ms) <= _MAX_TTL_DIGITS and ttl_ms.isdecimal() else 0
 
 
 class TokenRenewals:
-    """The renewals that one node has yet to write. One write is under way at a time."""
+    """One node's pending token renewals. At most one write is in flight."""
 
     def __init__(self, node: Node, clock: Callable[[], float]) -> None:
         """`clock`: seconds since the epoch."""
         self._node = node
         self._clock = clock
         self._due: dict[bytes, int] = {}
-        """New expiries by digest. They count on this node at once, so a token outlasts a time without a leader."""
+        """Pending expiries by digest. They apply on this node immediately, so a token survives a leaderless period."""
         self._is_writing = False
 
     def use(self, digest: bytes, ttl_ms: int) -> bool:
@@ -89,7 +89,7 @@ class TokenRenewals:
         try:
             self._node.change_users(Change(users.revision, tokens=tokens), deadline).add_done_callback(self._written)
         except RequestError:
-            return  # The node stops, or is overloaded: the next use tries again.
+            return  # The node is stopping or overloaded. The next use retries.
         self._is_writing = True
 
     def _written(self, result: asyncio.Future[WriteResult | None]) -> None:

@@ -1,1 +1,1 @@
-"""The services of a node, by whose API they speak."""
+"""A node's gRPC services, grouped by API: etcd's and Meteora's."""

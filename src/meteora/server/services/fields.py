@@ -1,8 +1,8 @@
-"""The fields of an encoded request.
+"""A minimal protobuf decoder for requests.
 
-With protobuf's messages, a get costs the node a fifth more CPU, and a transaction a third. Protobuf also reads only 49
-of the 128 levels of a transaction. So this module reads the encoding itself. It knows only the form that encoders
-write: known fields, each once, numbers in the fewest bytes. Protobuf rewrites any other message in that form first.
+With protobuf's message classes, a get costs a fifth more CPU, and a transaction a third more. Protobuf also parses only
+49 of a transaction's 128 nesting levels. This decoder accepts only the canonical form: known fields, no duplicates,
+minimal varints. Protobuf first re-encodes any other message in that form.
 """
 
 from collections.abc import Callable
@@ -11,7 +11,7 @@ from typing import Any, Final, TypeVar
 from google.protobuf.message import Message
 
 _LENGTH_DELIMITED: Final = 2
-"""The wire type of bytes and messages. That of numbers is 0."""
+"""The wire type of bytes and messages. Varints have type 0."""
 
 _MAX_INT64: Final = (1 << 63) - 1
 
@@ -19,11 +19,11 @@ _T = TypeVar("_T")
 
 
 class Unusual(Exception):
-    """A message is malformed, or not in the form that encoders write."""
+    """A message is malformed or not in canonical form."""
 
 
 def parsed(message: bytes, parse: "Callable[[Fields], _T]", kind: type[Message]) -> _T:
-    """Return what `parse` makes of a message of this kind. Raises protobuf's `DecodeError`."""
+    """Decode a message with `parse`, re-encoding it first if necessary. Raises protobuf's `DecodeError`."""
     try:
         return parse(Fields(message, 0, len(message)))
     except Unusual:
@@ -34,7 +34,7 @@ def parsed(message: bytes, parse: "Callable[[Fields], _T]", kind: type[Message])
 
 
 class Fields:
-    """The fields of one message, one after another. Raises `Unusual`."""
+    """A cursor over the fields of one message. Its methods raise `Unusual`."""
 
     __slots__ = ("_at", "_data", "_end", "_is_delimited", "_number", "_seen")
 
@@ -46,7 +46,7 @@ class Fields:
         """The value of the current field, or its length."""
         self._is_delimited = False
         self._seen = 0
-        """A bit for each field that has come."""
+        """Bit set of the fields passed to `once`."""
 
     def next(self) -> int:
         """Go to the next field, and return its number; 0 at the end."""
@@ -62,7 +62,7 @@ class Fields:
         return tag >> 3
 
     def once(self, field: int) -> None:
-        """Note a field, or a member of a oneof, that may come once: protobuf would merge or replace it."""
+        """Raise `Unusual` if a singular field or a oneof occurs twice: protobuf would merge or replace it."""
         bit = 1 << min(field, 30)
         if self._seen & bit:
             raise Unusual

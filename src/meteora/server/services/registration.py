@@ -1,6 +1,6 @@
-"""Makes all services of a node and registers them with its ports, for the product and for the simulation.
+"""Creates a node's services and registers them with its ports, in production and in the simulation.
 
-The table in `meteora.server.requests.methods` says which port serves which service.
+The table in `meteora.server.requests.methods` defines which port serves which service.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -81,23 +81,23 @@ class Backend:
     gate: Gate
     administration: Administration
     ask_leader: Ask
-    """Carries questions about leases to the leader."""
+    """Sends lease requests to the leader."""
     disconnected: Callable[[], Collection[int]]
-    """Returns the peers without a stream."""
+    """Returns the ids of the peers that this node is not connected to."""
     directory: Path
     """Directory for the scratch file of a snapshot in etcd's format."""
     auditor: Callable[[Record], None] | None = None
 
 
 class Port(NamedTuple):
-    """The server of a port, and its limits. Without limits, long calls may take all slots."""
+    """A port's server and limits. Without limits, long-lived calls may take all request slots."""
 
     server: RpcServer
     bounds: Bounds | None = None
 
 
 class Services:
-    """The registered services of one node, and the parts of them that the node runs and stops."""
+    """The registered services of one node. The attributes are the components that the node runs and stops."""
 
     def __init__(self, backend: Backend, *, kv: Port, raft: Port | None = None) -> None:
         """Register all services. Raises `InvariantViolation` for a method that has no row in the table."""
@@ -119,7 +119,7 @@ class Services:
             server.serve(add_ServerReflectionServicer_to_server, reflection_of(_of_node(port)))
 
     async def close(self) -> None:
-        """End the work that the services do in the background."""
+        """Stop the services' background work."""
         await self.probes.stop()
         await self._claims.close()
         await self.lease_requests.close()

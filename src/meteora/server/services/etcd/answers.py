@@ -1,9 +1,10 @@
-"""etcd's responses to ranges, writes and transactions, from one view of the state.
+"""Builds etcd's responses to ranges, writes and transactions from one view of the state.
 
-A transaction was applied before its answer is made. So its reads take the keys as its revision left them, but those
-that it changed later as they were before: a key changes at most once in a revision.
+A response is built after its transaction is applied, so each read in it sees the keys at the transaction's revision.
+Keys that a later operation of the transaction changed are read at the previous revision. This works because a key
+changes at most once per revision.
 
-The history may have been compacted since. An answer that needs it raises `OutcomeUnknown` then.
+If a response needs history that has since been compacted, building it raises `OutcomeUnknown`.
 """
 
 from bisect import bisect_right
@@ -32,10 +33,10 @@ from meteora.state.keyspace.views import QueryView
 from meteora.state.result import WriteResult
 
 PART_PAIRS: Final = 1_000
-"""Previous pairs in one part of a response."""
+"""Maximum number of previous key-value pairs in one chunk of a response."""
 
 MAX_READ_SECONDS: Final = 3.0
-"""CPU time after which a transaction begins no further range. A count of keys would miss the deleted ones."""
+"""CPU seconds after which a transaction may not start another range read. A key limit would miss deleted keys."""
 
 # The tags of fields in the responses to writes and transactions. `_SUCCEEDED` includes its value.
 _HEADER: Final = b"\x0a"
@@ -48,7 +49,7 @@ _PREV_KV: Final = b"\x12"
 _DELETED: Final = b"\x10"
 _PREV_KVS: Final = b"\x1a"
 
-# The same for events. `_TYPE_DELETE` includes its value.
+# The field tags of events. `_TYPE_DELETE` includes its value.
 _EVENTS: Final = b"\x5a"
 _TYPE_DELETE: Final = b"\x08\x01"
 _KV: Final = b"\x12"
@@ -61,7 +62,7 @@ _Changed = tuple[bytes, bytes, int]
 
 
 class Report:
-    """A transaction with its effect. Each `answer` goes through the two side by side."""
+    """An applied transaction and its effect, from which the response is built."""
 
     def __init__(
         self,
@@ -82,12 +83,12 @@ class Report:
         return _Answering(self, view, revisions, budget).transaction(self.transaction)
 
     def answer_alone(self, view: QueryView, revisions: Revisions) -> Answer:
-        """Return the response to a put or a delete that is alone in the transaction."""
+        """Return the response to a transaction that consists of a single put or delete."""
         return _Answering(self, view, revisions, Budget(self.buffered_bytes)).operation(self.transaction.success[0])
 
 
 def effect_of(result: WriteResult | None, reasons: Mapping[Refusal, Reason] = REASONS) -> Effect:
-    """Return what a transaction did. Raises `EtcdError` if the state refused it, and as `seen`."""
+    """Return a transaction's effect. Raises `EtcdError` if it was rejected, `OutcomeUnknown` without a result."""
     effect = seen(result).effect
     if isinstance(effect, Refusal):
         raise EtcdError(reasons[effect])
@@ -96,7 +97,7 @@ def effect_of(result: WriteResult | None, reasons: Mapping[Refusal, Reason] = RE
 
 
 def ensure_effect_of(transaction: Transaction, effect: Effect) -> None:
-    """Raise `OutcomeUnknown` unless a kept effect fits a transaction. The state matches the two by a CRC alone."""
+    """Raise `OutcomeUnknown` unless a stored effect fits the transaction. The state matches them only by CRC."""
     branches = list(reversed(effect.branches))
 
     def succeeds(_: Transaction) -> bool:
@@ -109,7 +110,10 @@ def ensure_effect_of(transaction: Transaction, effect: Effect) -> None:
 
 
 def _own(operation: Put | Delete, versions: Iterable[Found]) -> Iterator[Found]:
-    """Yield replaced versions, unless a kept effect names keys that the operation, and so its caller, does not."""
+    """Yield the replaced versions. Raises `OutcomeUnknown` for a key outside the operation's range.
+
+    A stored effect may belong to a different write, whose keys the caller must not see.
+    """
     end = operation.end if isinstance(operation, Delete) else b""
     for found in versions:
         if not is_in_range(found[0], operation.key, end):
@@ -118,7 +122,7 @@ def _own(operation: Put | Delete, versions: Iterable[Found]) -> Iterator[Found]:
 
 
 def ensure_kept(revision: int, revisions: Revisions) -> None:
-    """Raise `EtcdError` unless the keys can be read at a revision; 0: the latest."""
+    """Raise `EtcdError` if a revision is compacted or in the future. 0 means the latest revision."""
     if revision > revisions.latest:
         raise EtcdError(Reason.FUTURE_REVISION)
     if 0 < revision < revisions.compacted:
@@ -146,13 +150,13 @@ def read_transaction(transaction: Transaction, buffered_bytes: int, view: QueryV
 
 
 class _ReadTime:
-    """The CPU time for the ranges of one transaction, from its first range on."""
+    """The CPU time budget for a transaction's range reads, measured from the first one."""
 
     def __init__(self) -> None:
         self._until = 0.0
 
     def begin_range(self) -> None:
-        """Raise `TooCostly` if the time is over."""
+        """Raise `TooCostly` if the budget is used up."""
         now = thread_time()
         self._until = self._until or now + MAX_READ_SECONDS
         if now > self._until:
@@ -178,7 +182,7 @@ class _ChangedLater:
 
 
 class _Answering:
-    """One pass through a report. Its answers have no header."""
+    """One pass over a `Report` that builds its response, without the top-level header."""
 
     def __init__(self, report: Report, view: QueryView, revisions: Revisions, budget: Budget) -> None:
         self._report = report
@@ -187,7 +191,7 @@ class _Answering:
         self._revisions = revisions
         self._budget = budget
         self._branch = self._position = 0
-        """The next transaction, and the next operation, that took place."""
+        """Indexes of the next executed transaction and the next executed operation."""
         self._time = _ReadTime()
         self._changed: list[_Changed] | None = None
 
@@ -202,7 +206,7 @@ class _Answering:
         answer = self.operation(operation)
         if isinstance(operation, Transaction):
             tag, header = _RESPONSE_TXN, _HEADER + varint(0)
-            self._budget.spend(answer.size_bytes())  # Each level copies it.
+            self._budget.spend(answer.size_bytes())  # Each nesting level copies the response.
         else:
             tag = _RESPONSE_TAGS[type(operation)]
             revision = varint(answer.revision)
@@ -219,7 +223,7 @@ class _Answering:
         self._position += 1
         before = changes_before[position]
         after = changes_before[position + 1] if position + 1 < len(changes_before) else changes
-        # The one that the store had once this operation was done.
+        # The store's revision right after this operation.
         found_revision = revision if after or not changes else revision - 1
         if isinstance(operation, Read):
             assert operation.query is not None
@@ -232,7 +236,7 @@ class _Answering:
         return Answer(parts, b"" if is_put or after == before else _DELETED + varint(after - before), found_revision)
 
     def _previous(self, operation: Put | Delete, position: int, first: int, end: int) -> Iterable[Found]:
-        """Return the versions that an operation replaced, by its changes from `first` up to `end`."""
+        """Return the versions that an operation replaced. Its changes are those in `range(first, end)`."""
         replaced = self._report.replaced
         if replaced is not None:
             record = replaced[position]
@@ -244,7 +248,7 @@ class _Answering:
         return _own(operation, read_replaced(self._view, self._effect.revision, range(first, end)))
 
     def _encoded(self, versions: Iterable[Found], tag: bytes) -> list[bytes]:
-        """Encode versions as the field with this tag, in parts."""
+        """Encode versions as a repeated field with this tag, in chunks."""
         parts: list[bytes] = []
         pairs: list[bytes] = []
         size_bytes = 0
@@ -270,7 +274,7 @@ class _Answering:
         return range_answer(query, self._budget, self._view, self._revisions, changed_later)
 
     def _changed_keys(self) -> list[_Changed]:
-        """Return the keys that the operations may change, ascending. The first operation that can change a key does."""
+        """Return the sorted key ranges that the writes cover, each with the first operation that covers it."""
         if self._changed is None:
             branches, covered = list(reversed(self._effect.branches)), Covered()
             self._changed = sorted(
@@ -288,7 +292,7 @@ class _Answering:
 
 
 def encode_event(event: Event) -> bytes:
-    """Return an event as a part of a `WatchResponse`."""
+    """Encode an event as an `events` field of a `WatchResponse`."""
     key, revision, pair, previous = event
     if pair is None:
         deleted = b"".join([_KEY, varint(len(key)), key, _MOD_REVISION, varint(revision)])
@@ -300,7 +304,7 @@ def encode_event(event: Event) -> bytes:
 
 
 def fill(target: kv_pb2.KeyValue, pair: KeyValue) -> None:
-    """Give an empty message of etcd's a key with its value. This takes half the time of making one from arguments."""
+    """Copy a pair into an empty etcd `KeyValue`. This is twice as fast as the message's constructor."""
     target.key, (target.mod_revision, target.create_revision, target.version, _, lease, _), target.value = pair
     if lease:
         target.lease = lease

@@ -1,8 +1,8 @@
-"""`etcdserverpb.Auth`: logins, users and roles, which are those of Meteora's own API.
+"""`etcdserverpb.Auth`: logins, users and roles, shared with Meteora's own API.
 
-This is translation alone: `meteora.server.access.administration` decides.
+This module only translates messages. The logic is in `meteora.server.access.administration`.
 
-To etcd's clients the role root exists once it was added.
+etcd clients see the root role only after it has been added explicitly.
 """
 
 from base64 import b64decode
@@ -32,7 +32,7 @@ _REASONS: Final = {
     Obstacle.ROLE_IS_NOT_GRANTED: Reason.ROLE_NOT_GRANTED,
     Obstacle.NO_PERMISSION: Reason.PERMISSION_NOT_GRANTED,
 }
-"""All others are `INVALID_AUTH_CHANGE`."""
+"""etcd's error for each `Obstacle`. The default is `INVALID_AUTH_CHANGE`."""
 
 _ACCESS: Final = {
     auth_pb2.Permission.READ: Access.READ,
@@ -45,7 +45,7 @@ _Response = TypeVar("_Response", bound=Any)
 
 
 class AuthService:
-    """Asks `Administration`, and answers in etcd's words."""
+    """An adapter from etcd's Auth API to `Administration`."""
 
     def __init__(self, node: Node, cluster_id: int, administration: Administration) -> None:
         self._node = node
@@ -53,12 +53,12 @@ class AuthService:
         self._administration = administration
         self._headed = Headers(node, cluster_id).headed
 
-    async def AuthEnable(  # noqa: N802  this and the others are the names in the proto
+    async def AuthEnable(  # noqa: N802  method names come from the proto
         self,
         message: rpc_pb2.AuthEnableRequest,  # noqa: ARG002  it is empty
         request: Request,
     ) -> rpc_pb2.AuthEnableResponse:
-        """Let only those in who have logged in."""
+        """Enable authentication."""
         return await self._done(self._administration.enable(request), rpc_pb2.AuthEnableResponse())
 
     async def AuthDisable(  # noqa: N802
@@ -66,7 +66,7 @@ class AuthService:
         message: rpc_pb2.AuthDisableRequest,  # noqa: ARG002  it is empty
         request: Request,
     ) -> rpc_pb2.AuthDisableResponse:
-        """Let everybody in."""
+        """Disable authentication."""
         return await self._done(self._administration.disable(request), rpc_pb2.AuthDisableResponse())
 
     async def AuthStatus(  # noqa: N802
@@ -74,9 +74,9 @@ class AuthService:
         message: rpc_pb2.AuthStatusRequest,  # noqa: ARG002  it is empty
         request: Request,
     ) -> rpc_pb2.AuthStatusResponse:
-        """Tell whether auth is enabled."""
+        """Return whether authentication is enabled, and the auth revision."""
         await self._node.catch_up(request.deadline)
-        # etcd begins with 1.
+        # etcd's auth revision starts at 1.
         return self._answer(
             rpc_pb2.AuthStatusResponse(enabled=self._users.is_enabled, authRevision=self._users.revision + 1)
         )
@@ -100,7 +100,7 @@ class AuthService:
     async def UserAdd(  # noqa: N802
         self, message: rpc_pb2.AuthUserAddRequest, request: Request
     ) -> rpc_pb2.AuthUserAddResponse:
-        """Add a user. One without a password can't log in."""
+        """Add a user, with or without a password."""
         if not message.name:
             raise EtcdError(Reason.USER_NAME_EMPTY)
         password = "" if message.options.no_password else message.password
@@ -135,7 +135,7 @@ class AuthService:
     async def UserChangePassword(  # noqa: N802
         self, message: rpc_pb2.AuthUserChangePasswordRequest, request: Request
     ) -> rpc_pb2.AuthUserChangePasswordResponse:
-        """Give a user another password. As on etcd, `hashedPassword` overrides `password`."""
+        """Change a user's password. As in etcd, `hashedPassword` overrides `password`."""
         if message.hashedPassword:
             work = self._administration.change_hash(message.name, _decoded_hash(message.hashedPassword), request)
         else:
@@ -145,7 +145,7 @@ class AuthService:
     async def UserGrantRole(  # noqa: N802
         self, message: rpc_pb2.AuthUserGrantRoleRequest, request: Request
     ) -> rpc_pb2.AuthUserGrantRoleResponse:
-        """Give a user a role. It may have that already."""
+        """Grant a role to a user. Succeeds if the user already has it."""
         work = self._administration.grant_role(message.user, message.role, request)
         try:
             await work
@@ -157,7 +157,7 @@ class AuthService:
     async def UserRevokeRole(  # noqa: N802
         self, message: rpc_pb2.AuthUserRevokeRoleRequest, request: Request
     ) -> rpc_pb2.AuthUserRevokeRoleResponse:
-        """Take a role from a user."""
+        """Revoke a role from a user."""
         work = self._administration.revoke_role(message.name, message.role, request)
         return await self._done(work, rpc_pb2.AuthUserRevokeRoleResponse())
 
@@ -203,7 +203,7 @@ class AuthService:
     async def RoleGrantPermission(  # noqa: N802
         self, message: rpc_pb2.AuthRoleGrantPermissionRequest, request: Request
     ) -> rpc_pb2.AuthRoleGrantPermissionResponse:
-        """Give a role access to keys."""
+        """Grant a permission to a role."""
         access = _ACCESS.get(message.perm.permType)
         if access is None or not message.HasField("perm"):
             raise EtcdError(Reason.NO_PERMISSION_GIVEN)
@@ -214,7 +214,7 @@ class AuthService:
     async def RoleRevokePermission(  # noqa: N802
         self, message: rpc_pb2.AuthRoleRevokePermissionRequest, request: Request
     ) -> rpc_pb2.AuthRoleRevokePermissionResponse:
-        """Take access to keys from a role."""
+        """Revoke a permission from a role."""
         work = self._administration.revoke_permission(message.role, message.key, message.range_end, request)
         return await self._done(work, rpc_pb2.AuthRoleRevokePermissionResponse())
 
@@ -236,7 +236,7 @@ def _decoded_hash(encoded: str) -> str:
 
 @contextmanager
 def _explained() -> Iterator[None]:
-    """Raise `EtcdError` for a change that makes no sense."""
+    """Translate `UsersChangeRefused` and `InvalidRequest` into `EtcdError`."""
     try:
         yield
     except UsersChangeRefused as refusal:

@@ -1,16 +1,17 @@
-"""Claims on a name: keys below it, each with a lease. The oldest claim has the lock, or leads.
+"""Claims on a lock or an election: leased keys under its name. The oldest claim holds the lock or leads.
 
-The keys are those that etcd's Go client makes by itself: `NAME/LEASE`, with the lease in hexadecimal. So programs that
-use it and programs that call the Lock and Election services keep one another out.
+The keys have the format of etcd's Go client: `NAME/LEASE`, with the lease id in hexadecimal. So that client's recipes
+and callers of the Lock and Election services exclude each other.
 
-A claim waits for the one before it alone. So the end of a claim wakes one waiter, however many there are.
+A claim waits only for its predecessor, so deleting a claim does not wake all waiters.
 
-Rule: a waiter gets the name only from a linearizable read after its wait. A node that is behind may see the end of the
-older claim, and not yet the end of the waiter's own.
+Rule: a waiter acquires the name only through a linearizable read after its wait. A lagging node may have applied the
+deletion of the older claim, but not that of the waiter's own.
 
-Rule: a failed call takes the name from no other call. Calls with one lease share a claim, as a retry does with its
-first attempt, and each of them puts the key. A call leaves the claim to a later call that has put it. And unless a call
-is known to have made the claim, it withdraws it only behind an older claim: an earlier call may have the name.
+Rule: a failed call never takes the name away from another call. Calls with the same lease, such as a retry and its
+first attempt, share a claim, and each of them puts the key. A call does not withdraw a claim that a later call has put.
+Unless a call is known to have created the claim, it withdraws it only while an older claim exists, because an earlier
+call may hold the name.
 """
 
 import asyncio
@@ -40,7 +41,7 @@ from meteora.state.keyspace.views import QueryView
 from meteora.state.users import Access
 
 LEASE_SECONDS: Final = 60
-"""Time to live of a lease that the node grants for a claim without one. Nobody renews it."""
+"""TTL in seconds of the lease that the node grants when a claim has none. The node does not renew it."""
 
 
 _REASONS: Final = {**REASONS, Refusal.NO_LEASE: Reason.LEASE_NOT_FOUND_BY_CLAIM}
@@ -54,14 +55,14 @@ class Name(NamedTuple):
 
 
 class Claim(NamedTuple):
-    """A claim by its key, and the revision that made it."""
+    """A claim's key and create revision."""
 
     key: bytes
     revision: int
 
 
 class _Queue(NamedTuple):
-    """A claim, the one before it if there is one, and the revision of the state."""
+    """A claim, its predecessor if any, and the revision at which they were read."""
 
     claim: Claim
     older: list[KeyValue]
@@ -74,25 +75,25 @@ def range_of(name: bytes) -> Name:
 
 
 def if_made_in(claim: Claim, *operations: Operation) -> Transaction:
-    """Return the transaction that does this if the claim is there, or if it is not there for revision 0."""
+    """Return a transaction that runs `operations` if the claim exists. For revision 0, the key must not exist."""
     compare = Compare(Target.CREATE_REVISION, Relation.EQUAL, claim.key, b"", number=claim.revision)
     return Transaction((compare,), operations, ())
 
 
 class Claims:
-    """The claims of all names, as one node serves them."""
+    """Creates, reads and withdraws claims for one node's Lock and Election services."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._withdrawals: set[asyncio.Task[None]] = set()
 
     async def close(self) -> None:
-        """Wait until all claims are withdrawn whose callers have gone."""
+        """Wait for all pending withdrawals to finish."""
         if self._withdrawals:
             await asyncio.wait(self._withdrawals)
 
     async def change(self, transaction: Transaction, request: Request) -> Effect:
-        """Apply a transaction. Raises `EtcdError`, and as `KeyspaceChanges` does."""
+        """Apply a transaction. Raises `EtcdError`, and the errors of `KeyspaceChanges.transact`."""
         request.subject = transaction
         result = await self._node.keyspace.transact(transaction, request.next_deadline(), client=request.client)
         effect = effect_of(result, _REASONS)
@@ -109,14 +110,14 @@ class Claims:
         return await self._node.read_keyspace(read, request.next_deadline(), client=request.client)
 
     async def oldest(self, name: Name, request: Request) -> tuple[KeyValue | None, int]:
-        """Return the claim that has the name, and the revision of the state."""
+        """Return the oldest claim on a name, or None, and the current revision."""
         pairs, revision = await self.read(Query(*name, limit=1, order=Order.CREATE_REVISION), request)
         return (pairs[0] if pairs else None), revision
 
     async def claim(self, name: Name, lease: int, value: bytes, request: Request) -> tuple[Claim, int]:
-        """Claim a name, and wait until no older claim is there. Return the claim, and the revision of the state.
+        """Claim a name and wait until no older claim exists. Return the claim and the current revision.
 
-        The claim is withdrawn if the caller goes, or if anything fails.
+        If the call fails or is cancelled, `_withdraw` cleans up the claim.
         """
         needs_lease, lease = not lease, lease or secrets.randbelow(2**63 - 1) + 1
         key = name.start + b"%x" % lease
@@ -149,7 +150,7 @@ class Claims:
     async def _wait(
         self, name: Name, key: bytes, put_in: int, request: Request, permissions: StreamPermissions
     ) -> tuple[Claim, int]:
-        """Wait until no claim is older than the one put in a revision. Return it, and the revision that says so."""
+        """Wait until the claim put at revision `put_in` is the oldest. Return it and the revision of that read."""
 
         def read(view: QueryView, revisions: Revisions) -> _Queue:
             cache_if_small(_last_before(name, put_in), view, revisions)
@@ -170,14 +171,14 @@ class Claims:
                 await next_item(stream)
 
     async def _look(self, query: KeyspaceQuery[_Queue], request: Request) -> _Queue:
-        """Run a query for a claim's place. This node's own state is enough to go on waiting, but for nothing else."""
+        """Read a claim's queue position. A local read that finds an older claim saves the linearizable read."""
         found = self._node.report_now(query)
         if found is not None and found.older:
             return found
         return await self._node.read_keyspace(query, request.next_deadline(), client=request.client)
 
     def watching(self, *, needs_leader: bool = False) -> closing[WatchStream]:
-        """Open a stream of watches for a block."""
+        """Return a new watch stream as a context manager."""
         return closing(self._node.watches.open(needs_leader=needs_leader))
 
     def _own(self, work: Coroutine[Any, Any, None]) -> None:
@@ -186,7 +187,7 @@ class Claims:
         task.add_done_callback(self._withdrawals.discard)
 
     async def _withdraw(self, name: Name, key: bytes, written: Written, request: Request) -> None:
-        """Delete the claim of a failed call, unless another call may rely on it. If that fails, its lease ends it."""
+        """Delete a failed call's claim, unless another call may rely on it. Lease expiry is the fallback."""
         with suppress(RequestError):
             put_in, is_maker = 0, False
             with suppress(OutcomeUnknown):
@@ -219,7 +220,7 @@ def _last_before(name: Name, revision: int) -> Query:
 
 
 def _nothing(_: Event) -> bytes:
-    """Encode an event of which only its time counts."""
+    """Encode an event as empty bytes: the waiter only needs the wake-up."""
     return b""
 
 

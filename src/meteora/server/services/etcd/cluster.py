@@ -1,8 +1,9 @@
-"""`etcdserverpb.Cluster`: the list of the members, and its changes.
+"""`etcdserverpb.Cluster`: the member list and membership changes.
 
-This is translation alone: `meteora.server.membership.cluster` makes the changes.
+This module only translates messages. `meteora.server.membership.cluster` makes the changes.
 
-Rule: nothing is read from the cluster after a change. If that failed, the error would be taken for that of the change.
+Rule: a handler makes no linearizable read after a successful change. The client would mistake a failure of that read
+for a failure of the change.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -30,19 +31,19 @@ _log = get_logger("cluster")
 
 
 class ClusterService:
-    """Serves the membership, on any node."""
+    """The Cluster service. Any node can serve it."""
 
     def __init__(
         self, node: Node, cluster: Cluster, schemes: Schemes, disconnected: Callable[[], Collection[int]]
     ) -> None:
-        """`disconnected` returns the peers without a stream."""
+        """`disconnected` returns the ids of the peers that this node is not connected to."""
         self._disconnected = disconnected
         self._node = node
         self._cluster = cluster
         self._schemes = schemes
         self._headed = Headers(node, cluster.cluster_id).headed
 
-    async def MemberList(  # noqa: N802  this and the others are the names in the proto
+    async def MemberList(  # noqa: N802  method names come from the proto
         self, message: rpc_pb2.MemberListRequest, request: Request
     ) -> rpc_pb2.MemberListResponse:
         """List the members."""
@@ -55,7 +56,7 @@ class ClusterService:
     async def MemberAdd(  # noqa: N802
         self, message: rpc_pb2.MemberAddRequest, request: Request
     ) -> rpc_pb2.MemberAddResponse:
-        """Announce a member. It gets the id in the response, and votes once it has caught up."""
+        """Add a member before it starts, and return its id. A non-learner votes once it has caught up."""
         address = address_in(message.peerURLs)
         await self._node.catch_up(request.deadline)
         while True:
@@ -91,7 +92,7 @@ class ClusterService:
     async def MemberUpdate(  # noqa: N802
         self, message: rpc_pb2.MemberUpdateRequest, request: Request
     ) -> rpc_pb2.MemberUpdateResponse:
-        """Record the address at which a member is to be restarted."""
+        """Record the peer address that a member will use after its restart."""
         address = address_in(message.peerURLs)
         member = await self._member(message.ID, request)
         if address in (member.raft_address, request.reachable(member.raft_address)):
@@ -99,7 +100,7 @@ class ClusterService:
         self._ensure_free(address)
         is_running = member.instance_id and message.ID not in self._disconnected()
         if is_running and self._node.feature_level.current < LEVEL_OF_NAMES:
-            # It would record its own address again.
+            # The running member would overwrite the new address with its current one.
             raise EtcdError(Reason.MEMBER_RUNS)
         is_learner = message.ID in self._node.members.configuration.learners and not member.promote
         kind = raft_pb2.AddLearnerNode if is_learner else raft_pb2.AddNode
@@ -113,7 +114,7 @@ class ClusterService:
     async def MemberPromote(  # noqa: N802
         self, message: rpc_pb2.MemberPromoteRequest, request: Request
     ) -> rpc_pb2.MemberPromoteResponse:
-        """Make a learner a voter, and answer once it is one."""
+        """Promote a learner, and respond once it is a voter."""
         member = await self._member(message.ID, request)
         if message.ID not in self._node.members.configuration.learners:
             raise EtcdError(Reason.NO_LEARNER)
@@ -128,7 +129,7 @@ class ClusterService:
         return self._node.members.by_id
 
     async def _member(self, node_id: int, request: Request) -> Member:
-        # Another node may have added it, or this one for the leader, which has applied it first.
+        # The member may have been added by an entry that this node has not applied yet.
         await self._node.catch_up(request.deadline)
         if node_id not in self._members:
             raise EtcdError(Reason.NO_MEMBER)
@@ -156,6 +157,6 @@ def _addition(kind: "raft_pb2.ConfChangeType", node_id: int, address: common_pb2
 
 
 def _unhealthy(refusal: ChangeRefused) -> EtcdError:
-    """Return etcd's error for a change that would leave too few voters. The reason in full is for the log."""
+    """Log why a membership change was rejected, and return etcd's "unhealthy cluster" error."""
     _log.warning("membership change refused", cause=str(refusal))
     return EtcdError(Reason.UNHEALTHY)

@@ -1,4 +1,4 @@
-"""`v3electionpb.Election`: one leader among those who campaign under a name, and its value."""
+"""`v3electionpb.Election`: leader election among the clients that campaign under a name."""
 
 from collections.abc import AsyncIterator
 from typing import Any, Final
@@ -26,10 +26,10 @@ class ElectionService:
         self._claims = claims
         self._headed = Headers(node, cluster_id).headed
 
-    async def Campaign(  # noqa: N802  this and the others are the names in the proto
+    async def Campaign(  # noqa: N802  method names come from the proto
         self, message: election_pb2.CampaignRequest, request: Request
     ) -> election_pb2.CampaignResponse:
-        """Wait until the caller leads."""
+        """Wait until the caller is elected."""
         request.ensure_fits(message.value)
         claim, revision = await self._claims.claim(range_of(message.name), message.lease, message.value, request)
         lease = int(claim.key.rpartition(b"/")[2], 16)
@@ -39,7 +39,7 @@ class ElectionService:
     async def Proclaim(  # noqa: N802
         self, message: election_pb2.ProclaimRequest, request: Request
     ) -> election_pb2.ProclaimResponse:
-        """Give the leader another value."""
+        """Update the leader's value."""
         request.ensure_fits(message.value)
         has_led, revision = await self._change(
             message, Put(message.leader.key, message.value, keeps_lease=True), request
@@ -49,12 +49,12 @@ class ElectionService:
         return self._headed(election_pb2.ProclaimResponse(), revision)
 
     async def Resign(self, message: election_pb2.ResignRequest, request: Request) -> election_pb2.ResignResponse:  # noqa: N802
-        """Let another one lead. The caller may have ceased to lead."""
+        """Release the leadership. Succeeds even if the caller has already lost it."""
         _, revision = await self._change(message, Delete(message.leader.key, b""), request)
         return self._headed(election_pb2.ResignResponse(), revision)
 
     async def _change(self, message: Any, operation: Operation, request: Request) -> tuple[bool, int]:
-        """Do this if the leader in the request still leads. Return whether it did, and the revision."""
+        """Apply `operation` if the request's leader key still exists. Return whether it did, and the revision."""
         if not message.HasField("leader"):
             raise EtcdError(Reason.LEADER_MISSING)
         leader = message.leader
@@ -82,7 +82,7 @@ class ElectionService:
     async def Observe(  # noqa: N802
         self, message: election_pb2.LeaderRequest, request: Request
     ) -> AsyncIterator[election_pb2.LeaderResponse]:
-        """Return the leader, and then each new value and each new leader."""
+        """Yield the current leader, then each new value and each new leader."""
         name = range_of(message.name)
         await request.admit_read(name)
         request.ensure_may(Access.READ, *name)
@@ -102,7 +102,7 @@ class ElectionService:
                     yield response
 
     async def _proclaimed(self, stream: WatchStream) -> AsyncIterator[election_pb2.LeaderResponse]:
-        """Return the values that the leader proclaims, until it leads no more."""
+        """Yield the values that the leader proclaims, until its key is deleted."""
         while isinstance(item := await next_item(stream), Events):
             for revision, events in item.responses:
                 for event in rpc_pb2.WatchResponse.FromString(b"".join(events)).events:

@@ -8,7 +8,7 @@ from meteora.state.keyspace.pairs import varint
 from meteora.state.keyspace.ranges import Answer
 
 JOINED_BYTES: Final = 64 << 10
-"""Longest response whose parts the event loop joins."""
+"""Maximum bytes of a response whose chunks are joined on the event loop."""
 
 # The tags of a response's header, and of the header's fields.
 _HEADER: Final = b"\x0a"
@@ -21,7 +21,7 @@ _Response = TypeVar("_Response", bound=Any)
 
 
 class Headers:
-    """Makes the headers of one node."""
+    """Builds one node's response headers."""
 
     def __init__(self, node: Node, cluster_id: int) -> None:
         self._node = node
@@ -38,19 +38,19 @@ class Headers:
         return response
 
     def cached(self, revision: int) -> bytes:
-        """Return `alone(revision)` from a cache of one: all watchers of a change get the same header."""
+        """Return the encoded header from a one-entry cache: all watchers of a change get the same header."""
         key = revision, self._node.term
         if key != self._cached_for:
             self._cached_for, self._cached = key, self.alone(revision)
         return self._cached
 
     def alone(self, revision: int) -> bytes:
-        """Return the encoding of a header, as the field 1 of a response."""
+        """Return a header encoded as field 1 of a response."""
         numbers = b"".join([self._ids, _REVISION, varint(revision), _RAFT_TERM, varint(self._node.term)])
         return _HEADER + varint(len(numbers)) + numbers
 
     def encoded(self, answer: Answer) -> bytes | Parts:
-        """Return an answer with its header in protobuf's encoding: a long one in parts."""
+        """Return the encoded response with its header. A large response stays in chunks."""
         header = self.alone(answer.revision)
         if len(answer.parts) > 1 and answer.size_bytes() > JOINED_BYTES:
             return Parts((*answer.parts, header + answer.rest))

@@ -1,6 +1,6 @@
-"""`LeaseKeepAlive`: streams of renewals, with one response for each request, in order.
+"""`LeaseKeepAlive`: lease renewal streams, with one response per request, in order.
 
-A stream reads ahead of the responses, so a renewal that waits keeps no later one from the leader.
+A stream reads ahead of its responses, so a pending renewal does not delay sending later ones to the leader.
 """
 
 import asyncio
@@ -22,17 +22,20 @@ from meteora.server.services.etcd.headers import Headers
 from meteora.server.services.etcd.lease_access import ensure_may_renew
 
 MAX_AHEAD: Final = 1_000
-"""Keepalives of one stream that may wait for their answers."""
+"""Maximum number of pending renewals per stream."""
 
 ROUTINE_SECONDS: Final = 2 * GATHER_SECONDS
-"""Pause after a stream's last response that shows a timer. A client that asks sooner may wait for each answer."""
+"""Seconds after a stream's last response from which a renewal counts as timer-driven and may be batched.
+
+A client that renews sooner may be waiting for each response.
+"""
 
 LEADER_CHECK_SECONDS: Final = 0.1
-"""The shortest pause between two checks for a leader."""
+"""Minimum seconds between leader checks."""
 
 
 class Keepalives:
-    """The streams of one node."""
+    """The keepalive streams of one node."""
 
     def __init__(self, node: Node, headers: Headers, leases: LeaseRequests) -> None:
         self.node = node
@@ -43,28 +46,28 @@ class Keepalives:
         self._leader_check: asyncio.Handle | None = None
 
     def serve(self, _: Call, request: Request) -> Conversation:
-        """Let leases begin again."""
+        """Return the handler for a new keepalive stream."""
         return _Stream(self, request)
 
     def add(self, stream: "_Stream") -> None:
-        """Note a stream that begins."""
+        """Register a new stream."""
         self._streams[stream] = None
         if stream.request.wants_leader and self._leader_check is None:
             self._leader_check = self.loop.call_soon(self._check_leader)
 
     def remove(self, stream: "_Stream") -> None:
-        """Forget a stream that has ended."""
+        """Unregister a closed stream."""
         del self._streams[stream]
 
     def end_streams(self) -> None:
-        """End all streams: the node stops."""
+        """Close all streams because the node is stopping."""
         if self._leader_check is not None:
             self._leader_check.cancel()
         for stream in self._streams:
             stream.finish(EtcdError(Reason.STOPPED))
 
     def _check_leader(self) -> None:
-        """End the streams that need a leader if none was known for long, so that their clients turn to another node."""
+        """Close the streams that require a leader after a long time without one, so their clients fail over."""
         self._leader_check = None
         left_seconds = self.node.watches.leaderless_at - self.loop.time()
         if left_seconds <= 0 and not self.node.leader_id:
@@ -76,7 +79,7 @@ class Keepalives:
 
 
 class _Renewal:
-    """A keepalive on its way."""
+    """A renewal in flight."""
 
     def __init__(self, lease: int, revision: int, ttl_seconds: asyncio.Future[int]) -> None:
         self.lease = lease
@@ -95,29 +98,29 @@ class _Stream(Conversation):
         self._service = service
         self._permissions: StreamPermissions
         self._routine_from = math.inf
-        """Loop time from which a renewal counts as routine. The first of a stream never does."""
+        """Loop time from which a renewal counts as timer-driven. A stream's first renewal never does."""
         self._awaited: asyncio.Future[int] | None = None
 
     async def begin(self) -> None:
-        """Join the streams of the node."""
+        """Check the feature level and register the stream."""
         self._service.node.feature_level.ensure(LEVEL_OF_REVISIONS)
         self._permissions = self.request.permissions()
         self._service.add(self)
 
     def end(self) -> None:
-        """Drop the renewals without a response."""
+        """Unregister the stream and cancel its pending renewals."""
         self._service.remove(self)
-        # The traceback of an error refers to the stream.
+        # Break the reference cycle through an error's traceback.
         self._error = self._awaited = None
         while self._renewals:
             self._renewals.pop().ttl_seconds.cancel()
 
     def is_full(self) -> bool:
-        """Return whether the stream begins no further renewal now."""
+        """Return whether the stream can't accept another renewal now."""
         return self._is_finishing or len(self._renewals) >= MAX_AHEAD
 
     def take(self, message: Any) -> None:
-        """Begin a renewal."""
+        """Start a renewal. None means that the client has closed its side of the stream."""
         if message is None:
             self.finish(None)
             return
@@ -127,7 +130,7 @@ class _Stream(Conversation):
             self.finish(error)
 
     def finish(self, error: RequestError | None) -> None:
-        """End the stream after the responses to the renewals that have begun."""
+        """Close the stream once all pending renewals have their responses."""
         if not self._is_finishing:
             self._is_finishing, self._error = True, error
             self.wake()
@@ -148,7 +151,7 @@ class _Stream(Conversation):
         return await self._service.leases.renew(lease, deadline, client, is_routine)
 
     def respond(self) -> bytes | Messages | None:
-        """Return the responses that are due. Raises the error that ends the stream."""
+        """Return the responses that are ready. Raises the error that ends the stream."""
         if responses := self._take_responses():
             self._routine_from = self._service.loop.time() + ROUTINE_SECONDS
             return responses[0] if len(responses) == 1 else Messages(responses)
@@ -162,7 +165,7 @@ class _Stream(Conversation):
         return None
 
     def _take_responses(self) -> list[bytes]:
-        """Return the responses that are due. Raises the error of a renewal once all earlier ones are taken."""
+        """Return the responses that are ready. Raises a renewal's error once all earlier responses are returned."""
         responses: list[bytes] = []
         while self._renewals and (first := self._renewals[0]).ttl_seconds.done():
             if responses and first.ttl_seconds.exception() is not None:
@@ -177,7 +180,7 @@ class _Stream(Conversation):
         return responses
 
     def _repeat_outdated(self) -> None:
-        """Repeat the renewals that have met a change of users, all at once: in turn, each would take its own rounds."""
+        """Retry the renewals that raced with an auth change. They run concurrently to share round trips."""
         for each in self._renewals:
             answer = each.ttl_seconds
             if answer.done() and answer.exception() is None and answer.result() == USERS_CHANGED:

@@ -50,9 +50,10 @@ class KvService:
     async def RangeStream(  # noqa: N802  the name in the proto
         self, message: rpc_pb2.RangeRequest, request: Request
     ) -> AsyncIterator[bytes]:
-        """Read keys in chunks, each when the client has taken the one before. The last key comes with the header.
+        """Stream a range in chunks, at the pace of the client. The last chunk carries the header.
 
-        etcd refuses all other orders, but takes a sort target without an order. Such a range is one chunk.
+        Like etcd, this rejects filters and any order but ascending by key, but accepts a sort target without a sort
+        order. Such a range is sent as one chunk.
         """
         query = query_of(message.SerializeToString())
         is_sorted = query.order is not Order.KEY

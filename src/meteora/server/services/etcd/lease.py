@@ -1,7 +1,7 @@
-"""`etcdserverpb.Lease`: keys that live as long as their owner gives signs of life.
+"""`etcdserverpb.Lease`: leases, whose keys are deleted when their owner stops renewing them.
 
-This is translation alone: `meteora.node.lease.leases` knows when a lease ends, and `meteora.server.leases` asks the
-leader. Grants, revokes and questions run without a task.
+This module only translates messages. `meteora.node.lease.leases` tracks expiry, and `meteora.server.leases` queries the
+leader. Grants, revokes and TTL queries run without a task.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ from meteora.state.keyspace.records import Lease
 from meteora.state.keyspace.views import QueryView
 
 ITEM_BYTES: Final = 64
-"""Memory that a listed lease takes, or a listed key beside its own bytes."""
+"""Estimated bytes of memory per listed lease, and of overhead per listed key."""
 
 
 class LeaseService:
@@ -53,7 +53,7 @@ class LeaseService:
         self.LeaseKeepAlive, self.end_streams = keepalives.serve, keepalives.end_streams
 
     async def LeaseGrant(self, encoded: bytes, request: Request) -> bytes:  # noqa: N802  the names in the proto
-        """Begin a lease."""
+        """Grant a lease."""
         message = request.message = rpc_pb2.LeaseGrantRequest.FromString(encoded)
         request_id = await request.take_write(at_once=True)
         if message.TTL > MAX_TTL_SECONDS:
@@ -71,7 +71,7 @@ class LeaseService:
         return self._headers.cached(result.revision) + response.SerializeToString()
 
     async def LeaseRevoke(self, encoded: bytes, request: Request) -> bytes:  # noqa: N802
-        """End a lease and delete its keys."""
+        """Revoke a lease and delete its keys."""
         message = request.message = rpc_pb2.LeaseRevokeRequest.FromString(encoded)
         request_id = await request.take_write(at_once=True)
         await ensure_may_write_keys_of(self._node, request, (message.ID,))
@@ -83,7 +83,7 @@ class LeaseService:
         return self._headers.alone(result.revision)
 
     async def LeaseTimeToLive(self, encoded: bytes, request: Request) -> bytes:  # noqa: N802
-        """Tell how long a lease has left, and which keys hang on it."""
+        """Return a lease's remaining TTL and, on request, its attached keys."""
         message = request.message = rpc_pb2.LeaseTimeToLiveRequest.FromString(encoded)
         await request.admit_read()
         self._node.feature_level.ensure(LEVEL_OF_REVISIONS)
@@ -120,17 +120,17 @@ class LeaseService:
         message: rpc_pb2.LeaseLeasesRequest,  # noqa: ARG002  it is empty
         request: Request,
     ) -> rpc_pb2.LeaseLeasesResponse:
-        """List the leases that the caller may see, by their remaining seconds and then by their grants."""
+        """List the leases that the caller may see, ordered by remaining TTL and then by grant order."""
         await request.admit_read()
         self._node.feature_level.ensure(LEVEL_OF_REVISIONS)
-        # A list takes the memory of all leases.
+        # One listing at a time, because each holds all leases in memory.
         async with self._listing:
             permissions = request.permissions()
             leases, revision = await read_as(self._node, permissions, self._read_all, request.deadline, request.client)
             return self._headers.headed(await self._by_end(leases, request), revision)
 
     def _read_all(self, view: QueryView, caller: Caller) -> dict[int, Lease]:
-        """Return the leases that the caller may see. Only a thread has the time to check each one."""
+        """Return the leases that the caller may see. Checking many leases is too slow for the event loop."""
         cached, budget = self._node.leases_in(view), Budget(self._buffered_bytes, is_whole=True)
         if cached is not None and caller.may_everything:
             budget.spend(ITEM_BYTES * len(cached.times))
@@ -143,12 +143,12 @@ class LeaseService:
         return seen
 
     async def _by_end(self, leases: dict[int, Lease], request: Request) -> rpc_pb2.LeaseLeasesResponse:
-        """List leases in their order. Other calls get turns in between."""
+        """Build the sorted lease list in batches, yielding to the event loop in between."""
         parts: list[list[tuple[int, int, int, int]]] = []
         ids = iter(leases)
         while part := list(islice(ids, MAX_IN_MESSAGE)):
             remaining = await self._leases.remaining(part, request.next_deadline(), request.client)
-            # The leases are mostly in order. Their places keep it among equals, so the sort has little to do.
+            # The leases are mostly in order already. Breaking ties by position preserves that, so the sort is fast.
             granted, places = [leases[lease].granted_at for lease in part], count(len(parts) * MAX_IN_MESSAGE)
             parts.append(sorted(zip(remaining, granted, places, part, strict=False)))
         response, ends = rpc_pb2.LeaseLeasesResponse(), merge(*parts)

@@ -1,10 +1,10 @@
-"""The keys of a lease as a matter of access: a caller that may not delete them may not decide about the lease.
+"""Access control for leases, derived from the caller's permissions on the attached keys.
 
-A key that hangs on a lease lives and ends with it. So a caller who renews or revokes a lease, or attaches a key to it,
-must be allowed to write every key that hangs on it. A caller sees a lease if it may read all its keys, or write all.
+An attached key is deleted with its lease. So a caller that renews or revokes a lease, or attaches a key to it, needs
+write permission on every attached key. A caller may see a lease if it may read all its keys or write all of them.
 
-Rule: a check reads one key for each of the caller's permissions at most. It reads none for root, nor if one
-permission covers the common prefix of the lease's keys.
+Rule: a check reads at most one key per permission of the caller, plus one. It reads none for root, or if one permission
+covers the common prefix of the lease's keys.
 """
 
 from collections.abc import Callable, Collection
@@ -43,7 +43,7 @@ def _hold_keys(ranges: Ranges, view: QueryView, lease: int) -> bool:
 
 
 def may_see(view: QueryView, caller: Caller, lease: int) -> bool:
-    """Return whether a caller may know the id and the time of a lease."""
+    """Return whether a caller may see a lease's id and TTL."""
     return may_read(view, caller, lease) or may_write(view, caller, lease)
 
 
@@ -56,7 +56,7 @@ async def read_as(
     *,
     serializable: bool = False,
 ) -> tuple[_T, int]:
-    """Return the result of a query for the caller as the state that answers has it, and that state's revision."""
+    """Run a query as the caller, and return its result and revision. Retry if users or roles changed."""
 
     def read(caller: Caller, view: QueryView, revisions: Revisions) -> tuple[_T, int]:
         return query(view, caller), revisions.latest
@@ -77,7 +77,7 @@ async def ensure_may_renew(
 ) -> None:
     """Raise `Unauthenticated` or `PermissionDenied` unless a stream's caller may write every key of a lease.
 
-    Only a denial waits for unrelated entries: a long delete may be removing the key that causes it.
+    Only a denial waits for unrelated log entries: a large delete may be removing the key that causes the denial.
     """
     await node.rights.confirm_lease(lease, deadline, client)
     query = partial(_may_write_all, (lease,))
@@ -98,7 +98,7 @@ async def ensure_may_write_keys_of(node: Node, request: Request, leases: Collect
     request_id = request.request_id()
     while leases and not (caller := request.caller()).may_everything:
         if caller.kind is Kind.NOBODY:
-            # A lease without keys needs no permission.
+            # The key check would let this caller through if the lease has no keys.
             raise request.refusal("is not logged in")
         query = partial(_read_as, caller, set(leases))
         if request.has_current_keys and node.report_now(query):

@@ -1,7 +1,7 @@
-"""Bounds the long events that watch streams have taken and not yet sent.
+"""Limits the memory of large events that watch streams have dequeued but not yet sent.
 
-The limits of a port count only the response that is on its way: neither later fragments, nor a response that waits for
-its conversion to JSON.
+A port's own limits count only the response in flight. They miss later fragments, and responses that wait for conversion
+to JSON.
 """
 
 from typing import Final
@@ -12,7 +12,7 @@ from meteora.rpc.wire.status import CallFailed, StatusCode
 from meteora.state.keyspace.events import MAX_REVISION_BYTES
 
 MAX_BYTES: Final = 2 * MAX_REVISION_BYTES
-"""Bytes of all streams together. Events that several streams share count once."""
+"""Maximum bytes across all streams. Events that several streams share count once."""
 
 
 class _Senders:
@@ -29,15 +29,15 @@ class _Senders:
 
 
 class LongEvents:
-    """The long events of one node."""
+    """The large events that one node is sending."""
 
     def __init__(self) -> None:
         self._held = HeldBytes(MAX_BYTES)
         self._senders: dict[int, _Senders] = {}
-        """By the identity of the shared responses."""
+        """Senders by the `id()` of their shared responses."""
 
     def begin(self, events: Events, call: Call) -> None:
-        """Count events until `end`. At the limit this call or others end with `UNAVAILABLE`."""
+        """Count events against the limit until `end`. Over the limit, this or other calls fail with `UNAVAILABLE`."""
         senders = self._senders.setdefault(id(events.responses), _Senders())
         senders.calls.append(call)
         if len(senders.calls) == 1:

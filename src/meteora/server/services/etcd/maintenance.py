@@ -1,6 +1,6 @@
-"""`etcdserverpb.Maintenance`: the status of a node, alarms, checksums and snapshots.
+"""`etcdserverpb.Maintenance`: node status, alarms, checksums and snapshots.
 
-Nothing here has to be called for the node's sake: it compacts and reclaims space by itself.
+A node needs no routine maintenance calls: it compacts and reclaims space automatically.
 """
 
 import re
@@ -26,22 +26,22 @@ from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.store import Revisions
 
 NEVER_COMPACTED: Final = -1
-"""The compacted revision in a response about a store whose whole history is there."""
+"""The `compact_revision` of a store that has never been compacted."""
 
 DIGEST_BYTES: Final = 32
-"""Bytes of the last message of a snapshot."""
+"""Bytes of the SHA-256 digest, which is the last message of a snapshot."""
 
 BLOB_BYTES: Final = 1 << 20
-"""Bytes of a snapshot in one message."""
+"""Maximum bytes of snapshot data per message."""
 
 MAX_ALARMS: Final = 100
-"""Alarms beyond which a program can raise none: it may name any member id, and each status lists them all."""
+"""Number of alarms at which clients can't raise more. Any member id is accepted, and each status lists all alarms."""
 
 _VERSION: Final = re.compile(r"\d+\.\d+(\.\d+)?", re.ASCII)
 
 
 class MaintenanceService:
-    """Serves one node."""
+    """The Maintenance service of one node."""
 
     def __init__(self, node: Node, cluster: Cluster, snapshots: EtcdSnapshots | None) -> None:
         """Without `snapshots`, a snapshot is a backup in Meteora's format."""
@@ -50,12 +50,12 @@ class MaintenanceService:
         self._cluster = cluster
         self._headed = Headers(node, cluster.cluster_id).headed
 
-    async def Status(  # noqa: N802  this and the others are the names in the proto
+    async def Status(  # noqa: N802  method names come from the proto
         self,
         message: rpc_pb2.StatusRequest,  # noqa: ARG002  it is empty
-        request: Request,  # noqa: ARG002  any node answers for itself
+        request: Request,  # noqa: ARG002  the status is local
     ) -> rpc_pb2.StatusResponse:
-        """Tell where this node stands."""
+        """Return this node's status."""
         node = self._node
         status, space = node.status(), node.disk_space.usage
         response = rpc_pb2.StatusResponse(
@@ -81,7 +81,7 @@ class MaintenanceService:
             yield f"memberID:{alarm.memberID} alarm:{rpc_pb2.AlarmType.Name(alarm.alarm)} "
 
     async def Alarm(self, message: rpc_pb2.AlarmRequest, request: Request) -> rpc_pb2.AlarmResponse:  # noqa: N802
-        """List alarms, raise one, or end it. One that a node has raised about its disk ends with the reason."""
+        """List, activate or deactivate alarms. A node's own disk alarm clears when its cause is gone."""
         request.is_audited = message.action != rpc_pb2.AlarmRequest.GET
         await self._node.raised_alarms.learn(request.deadline)
         request.ensure_allowed()
@@ -100,7 +100,7 @@ class MaintenanceService:
         if alarm.alarm == rpc_pb2.NOSPACE:
             await self._node.raised_alarms.change(AlarmChange(alarm.memberID, is_raised), request.deadline)
         elif is_raised:
-            # A node whose data differ from those of the others stops by itself.
+            # There is no CORRUPT alarm: a node whose data has diverged stops itself.
             raise EtcdError(Reason.NOT_CAPABLE)
 
     def _alarms(self) -> Iterator[rpc_pb2.AlarmMember]:
@@ -112,7 +112,7 @@ class MaintenanceService:
         message: rpc_pb2.DefragmentRequest,  # noqa: ARG002  it is empty
         request: Request,  # noqa: ARG002  there is nothing to do
     ) -> rpc_pb2.DefragmentResponse:
-        """Do nothing: each node reclaims its space by itself."""
+        """Do nothing: each node reclaims disk space automatically."""
         return rpc_pb2.DefragmentResponse()
 
     async def Hash(  # noqa: N802
@@ -120,12 +120,12 @@ class MaintenanceService:
         message: rpc_pb2.HashRequest,  # noqa: ARG002  it is empty
         request: Request,
     ) -> rpc_pb2.HashResponse:
-        """Return a checksum of the keys as this node has them."""
+        """Return a checksum of this node's keys."""
         checksum, revisions = await self._checksum(0, request)
         return self._headed(rpc_pb2.HashResponse(hash=checksum), revisions.latest)
 
     async def HashKV(self, message: rpc_pb2.HashKVRequest, request: Request) -> rpc_pb2.HashKVResponse:  # noqa: N802
-        """Return a checksum of the keys at a revision, as this node has them."""
+        """Return a checksum of this node's keys at a revision."""
         checksum, revisions = await self._checksum(max(message.revision, 0), request)
         response = rpc_pb2.HashKVResponse(
             hash=checksum,
@@ -146,7 +146,7 @@ class MaintenanceService:
         message: rpc_pb2.SnapshotRequest,  # noqa: ARG002  it is empty
         request: Request,
     ) -> AsyncIterator[rpc_pb2.SnapshotResponse]:
-        """Send a file in etcd's format or in Meteora's, which ends with its SHA-256 in a message of its own."""
+        """Stream a snapshot file in etcd's or Meteora's format. The last message is its SHA-256 digest."""
         parts = self._backup_parts(request) if self._snapshots is None else self._snapshots.parts(request)
         async with aclosing(parts):
             async for data, following_bytes in parts:
@@ -161,7 +161,7 @@ class MaintenanceService:
         self._node.counts.backup_sent_at = time.time()
 
     async def _backup_parts(self, request: Request) -> AsyncGenerator[tuple[bytes, int], None]:
-        """Yield a backup for `meteora restore`, sealed as etcd's clients expect it, as `EtcdSnapshots.parts` does."""
+        """Yield a backup for `meteora restore` like `EtcdSnapshots.parts`, with the digest that etcd clients expect."""
         node = self._node
         await node.catch_up(request.deadline)
         request.ensure_allowed()
@@ -169,14 +169,14 @@ class MaintenanceService:
             following_bytes = node.disk_space.usage.stored_bytes
             async with aclosing(sealed_pieces(scan, self._cluster.cluster_id, node.node_id)) as pieces:
                 async for data in pieces:
-                    # An estimate: tables on disk are compressed. Only the digest at the end leaves nothing.
+                    # An estimate, because tables on disk are compressed. It reaches 0 only with the final digest.
                     following_bytes = 0 if len(data) == DIGEST_BYTES else max(following_bytes - len(data), DIGEST_BYTES)
                     yield data, following_bytes
 
     async def MoveLeader(  # noqa: N802
         self, message: rpc_pb2.MoveLeaderRequest, request: Request
     ) -> rpc_pb2.MoveLeaderResponse:
-        """Let another member lead, if this one does."""
+        """Transfer leadership to another member. Only the leader accepts this request."""
         if self._node.leader_id != self._node.node_id:
             raise EtcdError(Reason.NOT_LEADER)
         try:
@@ -190,7 +190,7 @@ class MaintenanceService:
         message: rpc_pb2.DowngradeRequest,
         request: Request,  # noqa: ARG002  nothing is done
     ) -> rpc_pb2.DowngradeResponse:
-        """Refuse: an older release of Meteora is started in place of this one, if it knows the feature level."""
+        """Reject the request. To downgrade, start an older Meteora release that supports the feature level."""
         if message.action == rpc_pb2.DowngradeRequest.CANCEL:
             raise EtcdError(Reason.NO_DOWNGRADE)
         is_version = _VERSION.fullmatch(message.version) is not None

@@ -1,7 +1,7 @@
-"""The members of the cluster as etcd's clients see them.
+"""The cluster's members as etcd clients see them.
 
-Clients replace their endpoints with the addresses of this list. So no member is listed under a wildcard address, which
-names no host: clients can reach it where they have reached this node.
+Clients replace their endpoints with the addresses in this list. So a wildcard host is replaced with the host at which
+the client reached this node.
 """
 
 from collections.abc import Iterable, Mapping
@@ -16,7 +16,7 @@ from meteora.server.requests.request import Request
 
 
 class Schemes(NamedTuple):
-    """How URLs begin on the two ports of a member: all members have the same."""
+    """The URL schemes of the client and peer ports, which are the same on all members."""
 
     clients: str = "http://"
     peers: str = "http://"
@@ -25,7 +25,7 @@ class Schemes(NamedTuple):
 def listed(
     members: Members, by_id: Mapping[int, Member], schemes: Schemes, request: Request
 ) -> Iterable[rpc_pb2.Member]:
-    """Return the members in `by_id`, whose roles are those of `members`, for the list that the caller gets."""
+    """Yield etcd's `Member` for each entry of `by_id`. `members` determines which are voters."""
     for node_id, member in sorted(by_id.items()):
         is_started = member.instance_id != 0
         urls = member.client_urls or [schemes.clients + member.kv_address]
@@ -34,8 +34,9 @@ def listed(
             name=member.name or (f"node-{node_id}" if is_started else ""),
             peerURLs=[schemes.peers + request.reachable(member.raft_address)],
             clientURLs=[_reachable(url, request) for url in urls] if is_started else [],
-            # An announced member has the role that was asked for. A started one is a learner until it votes: tools wait
-            # for that before they stop another member. In a swap, etcd's voters count before they have the data.
+            # An unstarted member is listed with its requested role. A started one is a learner until it votes, because
+            # tools wait for that before they stop another member. In an in-place migration, etcd's voters count as
+            # voters before they have the data.
             isLearner=node_id not in members.configuration.voters and (is_started or not member.promote),
         )
 

@@ -1,7 +1,7 @@
 """Ranges, puts, deletes and transactions of etcd's API. Their handlers run without a task.
 
-A put and a delete are transactions of one operation. So `KvOperations._write` checks, applies and answers every write,
-except the plain delete of one key: `delete_key` has a shorter command for it, which also releases a lock.
+A put or a delete is a transaction with one operation, so `KvOperations._write` handles almost every write. The
+exception is a plain single-key delete: `delete_key` uses a shorter command for it, and also serves `Unlock`.
 """
 
 from functools import partial
@@ -25,10 +25,10 @@ from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.transaction import Compare, Delete, Put, Read, Transaction, alone, parts_of
 
 CONDITION_BYTES: Final = 6 * MAX_KEY_BYTES
-"""Bytes beside the value of a put with conditions. An update under a lock names five keys."""
+"""Bytes by which a conditional put may exceed the request limit. An update under a lock names five keys."""
 
 GRANT_KEY: Final = b"meteora-grant"
-"""Metadata of a write: the time to live in seconds of a lease that the write names, and that the node grants first."""
+"""Metadata key that makes the node grant a write's lease before the write. Its value is the TTL in seconds."""
 
 _ONE_DELETED: Final = b"\x10\x01"
 """The field `deleted` of a `DeleteRangeResponse` with the value 1."""
@@ -47,7 +47,7 @@ class KvOperations:
         self._max_operations = max_operations
 
     async def read(self, message: bytes, request: Request) -> bytes | Parts:
-        """Read keys, as they are or as they were."""
+        """Read a range at the latest or an earlier revision."""
         query = request.subject = query_of(message)
         await request.admit_read((query.key, query.end), serializable=query.is_serializable)
         request.authorize()
@@ -59,7 +59,7 @@ class KvOperations:
         return self.headers.encoded(answer)
 
     async def put(self, message: bytes, request: Request) -> bytes | Parts:
-        """Give a key a value."""
+        """Set a key."""
         put = put_of(message)
         transaction = request.subject = alone(put)
         if len(message) > self._max_request_bytes:
@@ -83,7 +83,7 @@ class KvOperations:
         return transaction
 
     async def transact(self, message: bytes | Transaction, request: Request) -> bytes | Parts:
-        """Compare keys, and change or read others at the same instant. It also takes the result of `checked`."""
+        """Run a transaction atomically. `message` is an encoded `TxnRequest` or the result of `checked`."""
         transaction = self.checked(message, request) if isinstance(message, bytes) else message
         parts = parts_of(transaction)
         if changes := [each for each in parts if isinstance(each, (Put, Delete))]:
@@ -103,9 +103,9 @@ class KvOperations:
     async def _write(
         self, request: Request, transaction: Transaction, single: Put | Delete | None, *, at_once: bool
     ) -> bytes | Parts:
-        """Check, apply and answer a write. `single` is its operation, if the client has sent a put or a delete.
+        """Check and apply a write, and return its response. `single` is the operation of a put or delete request.
 
-        A write that deletes a range is not queued `at_once`: the node may read that range first.
+        A write that deletes a range is not queued `at_once`, because the node may read that range first.
         """
         node, deadline, request_id = self.node, request.deadline, request.request_id()
         await request.admit_write(is_retry=request_id is not None and request_id.retry, at_once=at_once)
@@ -116,7 +116,7 @@ class KvOperations:
             request.recheck()
 
         if isinstance(single, Put) and request_id is None and _is_plain(single):
-            # The shorter command does the same.
+            # A plain put has a shorter log command with the same effect.
             node.feature_level.ensure(LEVEL_OF_REVISIONS)
             result = seen(await node.put(single.key, single.value, deadline, request.client))
             request.revision = result.revision
@@ -139,7 +139,7 @@ class KvOperations:
             if isinstance(single, Put) and not single.shows_previous:
                 return self.headers.alone(effect.revision)
 
-        # Even the branch of a transaction tells of keys.
+        # Even the branch that a transaction took reveals something about its keys.
         if single is None or single.shows_previous:
             request.recheck_applied()
         report = Report(transaction, effect, result.replaced, self.buffered_bytes)
@@ -162,9 +162,9 @@ class KvOperations:
         self.node.keyspace.begin_grant(leases[0], ttl_seconds, request.deadline, request.client)
 
     def _ensure_conditional_put(self, transaction: Transaction, size_bytes: int) -> None:
-        """Reject a long transaction, but let a put with conditions take every value that a plain put does."""
+        """Reject an oversized transaction, unless it is a conditional put whose value is within the request limit."""
         put = transaction.success[0] if len(transaction.success) == 1 else None
-        # A member must be able to forward it.
+        # The write must stay small enough for a member to forward.
         max_bytes = min(self._max_request_bytes + CONDITION_BYTES, HIGHEST_MAX_REQUEST_BYTES + MAX_KEY_BYTES // 2)
         if not (isinstance(put, Put) and put.value and size_bytes <= max_bytes):
             raise EtcdError(Reason.REQUEST_TOO_LARGE)
@@ -184,7 +184,7 @@ async def delete_key(node: Node, key: bytes, request: Request) -> Effect:
 
 
 def _are_serializable(queries: list[Query]) -> bool:
-    """Return whether the ranges of a transaction allow an old answer. Compares alone never do."""
+    """Return whether a transaction may read stale data: it has range reads, and all are serializable."""
     return bool(queries) and all(each.is_serializable for each in queries)
 
 

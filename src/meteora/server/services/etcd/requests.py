@@ -1,6 +1,6 @@
-"""etcd's requests as queries and transactions on the keyspace, with all checks that need no state.
+"""Parses etcd's requests into queries and transactions, with all checks that need no state.
 
-Pure. Raises `EtcdError`, `TooCostly`, or protobuf's `DecodeError`.
+The functions are pure. They raise `EtcdError`, `TooCostly`, or protobuf's `DecodeError`.
 """
 
 from typing import Final
@@ -25,27 +25,33 @@ from meteora.state.keyspace.transaction import (
 )
 
 MAX_OPERATIONS: Final = DEFAULT_MAX_TXN_OPS
-"""In a transaction: the longest of its compares and branches. A transaction within it may have what that leaves.
+"""Default maximum length of a transaction's compare, success and failure lists.
 
-`--max-txn-ops` raises this only for the outermost one. So no transaction is deeper than every release can apply."""
+A nested transaction's limit is its parent's, minus the parent's longest list. `--max-txn-ops` raises the limit above
+this value only for the outermost transaction, so the nesting is never deeper than every release can apply.
+"""
 
 MAX_PARTS: Final = 5_000
-"""Compares and operations of a transaction and of all transactions within it: the event loop checks and applies them.
+"""Maximum compares and operations in a transaction, including nested ones. The event loop checks and applies them.
 
-64 transactions of 64 operations fit, the most that etcd takes on two levels by default. The parts that only a raised
-`--max-txn-ops` allows don't count."""
+This allows 64 transactions of 64 operations, the most that etcd accepts on two levels by default. Operations and
+compares that only a raised `--max-txn-ops` allows don't count.
+"""
 
 MAX_RANGES: Final = 3 * MAX_OPERATIONS
-"""Ranges that they compare or delete: as many as without nesting. Each is a scan that later writes wait for."""
+"""Maximum ranges that a transaction compares or deletes: as many as fit without nesting.
 
-# etcd's enums have the numbers of ours.
+Each range is a scan that delays later writes.
+"""
+
+# etcd's enum values equal ours.
 _ORDERS: Final = list(Order)
 _TARGETS: Final = [each for each in Target if each <= Target.LEASE]
 _RELATIONS: Final = list(Relation)
 _DESCEND: Final = 2
 _VALUE: Final = 3
 
-# The numbers of the fields of a `RangeRequest`. A put and a delete have the same for their keys.
+# The field numbers of a `RangeRequest`. Puts and deletes use the same numbers for their keys.
 _KEY: Final = 1
 _RANGE_END: Final = 2
 _LIMIT: Final = 3
@@ -80,12 +86,12 @@ _COMPARE_TARGET: Final = 2
 _COMPARE_KEY: Final = 3
 _COMPARE_RANGE_END: Final = 64
 _FIRST_TARGET_FIELD: Final = 4
-"""The field of a compare with the number for target 0. Those of the other targets follow."""
+"""Field number of a compare's operand for target 0. The fields for the other targets follow in order."""
 
 _COUNT: Final = 100
-"""Our own target, far from those that etcd may add."""
+"""Meteora's key-count compare target. Its number is far from any that etcd may add."""
 
-# As in `meteora.state.command`: half the time of a class's own constructor.
+# Twice as fast as a `NamedTuple` constructor, as in `meteora.state.command`.
 _new = tuple.__new__
 
 
@@ -231,12 +237,12 @@ def _whole_transaction(fields: Fields, max_operations: int) -> Transaction:
 
 
 class _TransactionParser:
-    """Reads one transaction with those within it, and stops at their limits."""
+    """Parses a transaction and its nested transactions, and enforces their size limits."""
 
     def __init__(self) -> None:
         self.parts = 0
         self.extra_parts = 0
-        """Parts beyond `MAX_OPERATIONS` in their list."""
+        """Number of compares and operations past the first `MAX_OPERATIONS` of their list."""
 
     def transaction(self, fields: Fields, max_operations: int) -> Transaction:
         compares: list[Fields] = []

@@ -1,13 +1,12 @@
-"""The paths at which etcd's gateway serves the methods of its services, in JSON.
+"""The HTTP paths of etcd's JSON gateway.
 
-A method that has a path here is served there as soon as its service is registered. `RangeStream` has none in etcd
-either.
+A method listed here is served at its path once its service is registered. As in etcd, `RangeStream` has no path.
 """
 
 from typing import Final
 
 PREFIXES: Final = ("/v3", "/v3beta")
-"""Programs for etcd 3.3 use the second."""
+"""Path prefixes. Clients written for etcd 3.3 use `/v3beta`."""
 
 _PATHS: Final = {
     "etcdserverpb.KV": {
@@ -78,4 +77,4 @@ ROUTES: Final = {
     for path in paths.split()
     for prefix in PREFIXES
 }
-"""The path of a method, by the path of its route."""
+"""The gRPC method path for each HTTP path."""

@@ -1,7 +1,7 @@
 """Snapshots in etcd's own format, for `etcdutl snapshot restore`.
 
-With a leader, a snapshot has every acknowledged write. Runbooks for a lost majority begin with a snapshot, so a node
-that has long been without a leader sends the state that it has, as etcd does.
+With a leader, a snapshot contains every acknowledged write. Runbooks for quorum loss start with a snapshot, so a node
+that stays without a leader sends its local state, as etcd does.
 """
 
 import asyncio
@@ -25,10 +25,10 @@ from meteora.state.users import unknown_to_etcd
 from meteora.storage.external_sort import Scratch
 
 PAGE_STEPS: Final = 32
-"""Steps of the writer in one turn on the thread of scans. Other work there, and a cancellation, wait for so many."""
+"""Writer steps per time slice on the scan thread. Other scans and cancellation wait for the slice to finish."""
 
 LOGGED_USERS: Final = 20
-"""Names in one line of the log."""
+"""Maximum number of user names in one log line."""
 
 _log = get_logger("server")
 
@@ -37,21 +37,21 @@ class EtcdSnapshots:
     """The snapshots of one node."""
 
     def __init__(self, node: Node, cluster_id: int, directory: Path) -> None:
-        """`directory` takes the scratch file of a large snapshot."""
+        """`directory` holds the scratch file of a large snapshot."""
         self._node = node
         self._cluster_id = cluster_id
         self._directory = directory
         self._warn_of_passwords()
 
     async def parts(self, request: Request) -> AsyncGenerator[tuple[bytes, int], None]:
-        """Yield the parts of a file, each with the bytes that follow it. The last part is the hash."""
+        """Yield the file's chunks, each with the number of bytes remaining after it. The last chunk is the hash."""
         node = self._node
         is_current = await self._catch_up(request.deadline)
         request.ensure_allowed()
         if not is_current:
             _log.warning("no leader: the snapshot may lack writes", revision=node.revision)
         self._warn_of_passwords()
-        # The margin keeps the node's own writes from raising the alarm meanwhile.
+        # The margin keeps concurrent writes from raising the disk space alarm.
         reserve_bytes = int(node.disk_space.usage.min_free_bytes * DISK_CLEARED_AT)
         scratch = Scratch(self._directory, reserve_bytes, has_log=True)
         size_bytes = sent_bytes = 0
@@ -76,9 +76,9 @@ class EtcdSnapshots:
             raise aborted(grpc.StatusCode.RESOURCE_EXHAUSTED, f"{error}: {advice}") from None
 
     async def _catch_up(self, deadline: float) -> bool:
-        """Return True once the node has all acknowledged writes, and False if it has no leader. Outlast an election."""
+        """Return True once the node has all acknowledged writes, or False if no leader is elected in time."""
         node, loop = self._node, asyncio.get_running_loop()
-        # The last part of the time is for the snapshot itself, in case the client's deadline is short.
+        # Leave the last quarter of the time for the snapshot itself, in case the client's deadline is short.
         patient_until = (loop.time() + 3 * deadline) / 4
         caught_up = asyncio.create_task(node.catch_up(deadline))
         try:

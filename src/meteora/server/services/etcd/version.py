@@ -1,10 +1,12 @@
-"""The release of etcd whose API this is, for clients that choose what they ask for by it."""
+"""The etcd version that this API reports. Clients use it to decide which features to use."""
 
 from typing import Final
 
 VERSION: Final = "3.6.14"
-"""Three numbers with dots and nothing else: some clients turn each into an integer. Kubernetes asks for the progress of
-watches from 3.5.13 on, and its scripts require a recent patch release."""
+"""Exactly three numbers, because some clients parse each as an integer.
+
+Kubernetes requests watch progress only from 3.5.13 or later, and its scripts require a recent patch release.
+"""
 
 MINOR_VERSION: Final = "3.6.0"
-"""The version of a cluster and of its storage, which have no patch releases."""
+"""The cluster and storage version, whose patch number is always 0."""

@@ -1,9 +1,10 @@
-"""`etcdserverpb.Watch`: streams of the changes of keys.
+"""`etcdserverpb.Watch`: streams of key changes.
 
-This is translation alone: `meteora.node.watch.watches` decides which watch gets which event, and in which order.
+This module only translates messages. `meteora.node.watch.watches` decides which watch gets which event, and in which
+order.
 
-Responses are put together from encoded parts, because watchers of the same keys share all but the watch id. In
-protobuf's encoding the parts of a message may follow one another in any order.
+Responses are assembled from encoded pieces, because watchers of the same keys share everything but the watch id.
+Protobuf allows a message's fields in any order.
 """
 
 import asyncio
@@ -30,16 +31,16 @@ from meteora.state.keyspace.transaction import FROM_KEY
 from meteora.state.users import Access
 
 FRAGMENT_BYTES: Final = (2 << 20) - 128
-"""Bytes of events in a response, for clients that ask for fragments: with its header it stays below 2 MiB."""
+"""Bytes of events per fragment, for clients that request fragments. It leaves space for the header within 2 MiB."""
 
 LONG_BYTES: Final = 1 << 20
-"""Bytes of events that are joined to a response at most. The parts of a longer one are shared by all watchers."""
+"""Maximum bytes of events that are copied into each response. All watchers share the buffers of larger events."""
 
 AT_ONCE_BYTES: Final = 256 << 10
-"""Bytes of responses that are sent before the client has to take some."""
+"""Bytes of responses that are written in one batch before flow control applies."""
 
 NO_WATCH: Final = -1
-"""The id in a response that is of no watch, or of all."""
+"""The watch id in a response that concerns no watch, or the whole stream."""
 
 # Fields of a response. `_CREATED` includes its value.
 _WATCH_ID: Final = b"\x10"
@@ -74,7 +75,7 @@ class _Refused(Exception):
 
 
 class _Known:
-    """A watch that the client knows."""
+    """A watch with its client-visible id and options."""
 
     __slots__ = ("encoded_id", "takes_fragments", "watch", "watch_id")
 
@@ -99,16 +100,19 @@ class _Client(Conversation):
         self._known_by_watch: dict[Watch, _Known] = {}
         self._next_id = 0
         self._unsent: Iterator[bytes | Parts | Messages] | None = None
-        """The remaining responses of the item that was taken last."""
+        """The remaining responses of the last dequeued item."""
         self._long_item: Events | None = None
         self._confirming: asyncio.Task[None] | None = None
-        """Creates a watch that this node's own users would deny. Later requests wait for it."""
+        """Task that confirms permissions before it creates a watch that the local state denies.
+
+        Later requests wait for it.
+        """
 
     async def begin(self) -> None:
         """Open the node's stream."""
         node, request = self._service.node, self.request
         node.feature_level.ensure(LEVEL_OF_REVISIONS)
-        # The refusal of an unknown caller is a response to each watch that it asks for.
+        # An unauthenticated caller gets an error for each create request, not for the stream.
         with suppress(Unauthenticated):
             await request.identify()
         self._permissions = request.permissions()
@@ -117,7 +121,7 @@ class _Client(Conversation):
         self._service.watchers[self.stream] = request
 
     def end(self) -> None:
-        """End all watches."""
+        """Cancel all watches and close the stream."""
         del self._service.watchers[self.stream]
         if self._confirming is not None:
             self._confirming.cancel()
@@ -130,11 +134,11 @@ class _Client(Conversation):
     # Requests
 
     def is_full(self) -> bool:
-        """Return whether too many answers wait, or a request does: clients match the answers by their order."""
+        """Return whether too many responses are queued or a create is pending. Clients match responses by order."""
         return self.stream.is_full or self._confirming is not None
 
     def take(self, message: Any) -> None:
-        """Do what the client asks for. The stream goes on when it asks for nothing more."""
+        """Handle a create, cancel or progress request. The stream stays open after the client's last request."""
         match None if message is None else message.WhichOneof("request_union"):
             case "create_request" if self._lacks_permission(message.create_request):
                 self._confirming = asyncio.create_task(self._confirm_and_create(message.create_request))
@@ -167,7 +171,7 @@ class _Client(Conversation):
             watch_id = request.watch_id or self._free_id()
             known = _Known(watch, watch_id, request.fragment)
             self._known[watch_id] = self._known_by_watch[watch] = known
-            # etcd3 for Node.js resumes after this header, too. Revision 1 has no events.
+            # etcd3 for Node.js also resumes after this header's revision. Revision 1 has no events.
             revision = min(self.stream.revision, max(watch.next_revision - 1, 1))
             self.stream.answer(self._headers.cached(revision) + known.encoded_id + _CREATED)
 
@@ -180,7 +184,7 @@ class _Client(Conversation):
         return self.stream.revision if self._permissions.is_logged_in() else 0
 
     def _begin(self, request: rpc_pb2.WatchCreateRequest) -> Watch:
-        """Begin a watch. Raises `_Refused` or a `RequestError`."""
+        """Create a watch. Raises `_Refused` or a `RequestError`."""
         key, end = request.key or b"\x00", request.range_end
         self.request.ensure_may(Access.READ, key, end)
         if end not in (b"", FROM_KEY) and end <= key:
@@ -234,7 +238,7 @@ class _Client(Conversation):
         if isinstance(item, Events) and item.size_bytes > LONG_BYTES:
             self._long_item = item
             self._service.long_events.begin(item, self._call)
-        # Taken before the check of permissions, which must cover all of them.
+        # Dequeue the backlog first, so that the permission check covers all of it.
         items = self.stream.with_backlog(item) if isinstance(item, Events) else [item]
         if self._permissions.has_changed():
             yield from self._judge_again()
@@ -247,7 +251,7 @@ class _Client(Conversation):
         self._unsent = self._long_item = None
 
     def _judge_again(self) -> list[bytes]:
-        """End the watches of keys that the caller may no longer read, and return the responses that say so."""
+        """Cancel the watches on keys that the caller may no longer read, and return the cancel responses."""
         refusals = []
         for watch_id, known in list(self._known.items()):
             try:
@@ -270,7 +274,7 @@ class _Client(Conversation):
             return (self._response(item[1], watch_id=NO_WATCH),)
         known = self._known_by_watch.get(item.watch)
         if known is None:
-            # The client has cancelled the watch, and knows it.
+            # The watch has already been cancelled.
             return ()
         if isinstance(item, Progress):
             return (self._response(item.revision, watch_id=known.watch_id),)
@@ -301,9 +305,9 @@ class _Client(Conversation):
 
 
 def _long(beginning: bytes, events: Sequence[bytes], *, takes_fragments: bool) -> Iterator[bytes | Parts]:
-    """Return the responses to one watch whose events are long.
+    """Yield one watch's responses for large events.
 
-    All fragments have the header of the whole response, because etcd's Go client keeps that of the first.
+    All fragments carry the header of the whole response, because etcd's Go client keeps the first fragment's header.
     """
     if not takes_fragments:
         yield Parts((beginning, *events))

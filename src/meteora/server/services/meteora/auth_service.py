@@ -30,7 +30,7 @@ _TYPES: Final = {access: kind for kind, access in _ACCESS.items()}
 
 
 class AuthService:
-    """Asks `Administration`, and answers."""
+    """An adapter from Meteora's auth API to `Administration`."""
 
     def __init__(self, node: Node, administration: Administration, replies: Replies) -> None:
         self._node = node
@@ -40,7 +40,7 @@ class AuthService:
     async def Authenticate(  # noqa: N802  the method's name in the proto
         self, message: auth_pb2.AuthenticateReq, request: Request
     ) -> auth_pb2.AuthenticateReply:
-        """A token."""
+        """Log a user in and return a token."""
         address = request.call.peer().rpartition(":")[0]
         login = await self._administration.log_in(message.name, message.password, address, request.deadline)
         reply = self._reply(auth_pb2.AuthenticateReply)
@@ -52,7 +52,7 @@ class AuthService:
         message: common_pb2.Null,  # noqa: ARG002  the servicer's signature
         request: Request,
     ) -> auth_pb2.AuthStatusReply:
-        """Whether users are enabled."""
+        """Return whether authentication is enabled, and the auth revision."""
         await self._node.catch_up(request.deadline)
         reply = self._reply(auth_pb2.AuthStatusReply)
         reply.enabled, reply.revision = self._node.users.is_enabled, self._node.users.revision
@@ -63,7 +63,7 @@ class AuthService:
         message: common_pb2.Null,  # noqa: ARG002  the servicer's signature
         request: Request,
     ) -> auth_pb2.AuthReply:
-        """Let only those in who have logged in."""
+        """Enable authentication."""
         return await self._done(self._administration.enable(request))
 
     async def AuthDisable(  # noqa: N802  the method's name in the proto
@@ -71,7 +71,7 @@ class AuthService:
         message: common_pb2.Null,  # noqa: ARG002  the servicer's signature
         request: Request,
     ) -> auth_pb2.AuthReply:
-        """Let everybody in."""
+        """Disable authentication."""
         return await self._done(self._administration.disable(request))
 
     # Users
@@ -86,7 +86,7 @@ class AuthService:
     async def UserGet(  # noqa: N802  the method's name in the proto
         self, message: auth_pb2.UserReq, request: Request
     ) -> auth_pb2.UserGetReply:
-        """The roles of a user."""
+        """List a user's roles."""
         request.ensure_own(lambda caller: caller.user == message.name)
         user = self._node.users.users.get(message.name)
         if user is None:
@@ -100,7 +100,7 @@ class AuthService:
         message: common_pb2.Null,  # noqa: ARG002  the servicer's signature
         request: Request,  # noqa: ARG002  likewise
     ) -> auth_pb2.NamesReply:
-        """All users."""
+        """List all users."""
         reply = self._reply(auth_pb2.NamesReply)
         reply.names.extend(sorted(self._node.users.users))
         return reply
@@ -114,21 +114,21 @@ class AuthService:
     async def UserChangePassword(  # noqa: N802  the method's name in the proto
         self, message: auth_pb2.UserAddReq, request: Request
     ) -> auth_pb2.AuthReply:
-        """Give a user another password."""
+        """Change a user's password."""
         work = self._administration.change_password(message.name, message.password, request)
         return await self._done(work)
 
     async def UserGrantRole(  # noqa: N802  the method's name in the proto
         self, message: auth_pb2.UserRoleReq, request: Request
     ) -> auth_pb2.AuthReply:
-        """Give a user a role."""
+        """Grant a role to a user."""
         work = self._administration.grant_role(message.name, message.role, request)
         return await self._done(work)
 
     async def UserRevokeRole(  # noqa: N802  the method's name in the proto
         self, message: auth_pb2.UserRoleReq, request: Request
     ) -> auth_pb2.AuthReply:
-        """Take a role from a user."""
+        """Revoke a role from a user."""
         work = self._administration.revoke_role(message.name, message.role, request)
         return await self._done(work)
 
@@ -143,7 +143,7 @@ class AuthService:
     async def RoleGet(  # noqa: N802  the method's name in the proto
         self, message: auth_pb2.RoleReq, request: Request
     ) -> auth_pb2.RoleGetReply:
-        """The permissions of a role."""
+        """List a role's permissions."""
         request.ensure_own(lambda caller: message.role in caller.roles)
         role = self._node.users.roles.get(message.role)
         if role is None and message.role != ROOT:
@@ -158,7 +158,7 @@ class AuthService:
         message: common_pb2.Null,  # noqa: ARG002  the servicer's signature
         request: Request,  # noqa: ARG002  likewise
     ) -> auth_pb2.NamesReply:
-        """All roles."""
+        """List all roles."""
         reply = self._reply(auth_pb2.NamesReply)
         reply.names.extend(sorted({*self._node.users.roles, ROOT}))
         return reply
@@ -172,7 +172,7 @@ class AuthService:
     async def RoleGrantPermission(  # noqa: N802  the method's name in the proto
         self, message: auth_pb2.RolePermissionReq, request: Request
     ) -> auth_pb2.AuthReply:
-        """Give a role access to keys."""
+        """Grant a permission to a role."""
         access = _ACCESS.get(message.permission.type)
         if access is None:
             raise InvalidRequest(f"unknown permission type {message.permission.type}")
@@ -183,7 +183,7 @@ class AuthService:
     async def RoleRevokePermission(  # noqa: N802  the method's name in the proto
         self, message: auth_pb2.RolePermissionReq, request: Request
     ) -> auth_pb2.AuthReply:
-        """Take access to keys from a role."""
+        """Revoke a permission from a role."""
         key, range_end = message.permission.key, message.permission.range_end
         work = self._administration.revoke_permission(message.role, key, range_end, request)
         return await self._done(work)

@@ -1,10 +1,10 @@
-"""`KvService.Batch`: many operations in one message, each of which stands for itself.
+"""`KvService.Batch`: many independent operations in one message.
 
 Rules:
 
-- An operation ends as its own method would end, whatever becomes of the others.
-- All are queued on the node before anything is waited for, and no operation is a task: that is what a batch saves.
-- A client that stops waiting takes back its own operations. A write that its retry waits for as well goes on.
+- An operation has the same outcome as it would have in a call of its own, regardless of the other operations.
+- All operations are queued before any is awaited, and none needs a task. This makes a batch cheap.
+- Cancelling the call cancels its operations. A write continues if its retry is also waiting for it.
 """
 
 import asyncio
@@ -35,8 +35,7 @@ from meteora.state.result import WriteResult
 from meteora.state.users import Access
 
 MAX_REPLY_VALUE_BYTES: Final = 3 << 20
-"""Bytes of the values in one reply: gRPC clients take messages of 4 MiB by default, which hold names and failures
-besides."""
+"""Maximum bytes of values in one reply. gRPC clients accept 4 MiB by default, and the other fields need space too."""
 
 _DONE: Final = kv_pb2.Result(state=common_pb2.OK)
 _ABSENT: Final = kv_pb2.Result(state=common_pb2.NOT_FOUND)
@@ -45,9 +44,9 @@ _ASK_ALONE: Final = kv_pb2.Result(ask_alone=True)
 
 
 async def serve_operations(node: Node, operations: Sequence[kv_pb2.Operation], request: Request) -> list[kv_pb2.Result]:
-    """Return the result of each operation, once the last of them has one.
+    """Run all operations and return their results.
 
-    Raises as `Request.identify`: without knowing the caller, nothing can be said of any operation.
+    Errors of `Request.identify` fail the whole batch, because no operation can be authorized without the caller.
     """
     try:
         await _admit(node, operations, request)
@@ -93,13 +92,13 @@ def _is_retry(operation: kv_pb2.Operation) -> bool:
 
 
 class _Queued(NamedTuple):
-    """An operation that the node has taken."""
+    """An operation that is queued on the node."""
 
     future: asyncio.Future[Any]
     result: Callable[[Any], kv_pb2.Result]
-    """Makes the result of what the future has come to."""
+    """Converts the future's value to a `Result`."""
     write: Write | None = None
-    """The write, if its result is to have the revision."""
+    """The write, if the client requested its revision."""
 
 
 class _Batch:
@@ -115,7 +114,7 @@ class _Batch:
         self._parts = request.parts = [] if request.journal.auditor is not None or request.journal.samplers else None
 
     def begin(self, operation: kv_pb2.Operation) -> None:
-        """Queue an operation, or note at once why not."""
+        """Queue an operation, or record why it was rejected."""
         request = self._request
         try:
             self._begun.append(self._queue(operation))
@@ -159,10 +158,10 @@ class _Batch:
         return _Queued(queue_get(self._node, self._request, key, serializable), partial(read, key))
 
     async def results(self) -> list[kv_pb2.Result]:
-        """Return what became of each operation, once every one has come to an end."""
-        # Most operations end together, so that the first wait is the last one. This wait does not cancel them with the
-        # call, and raises no error. A value that does not fit into the reply is freed at once, because all values
-        # together may be large.
+        """Wait for all operations and return their results in order."""
+        # Most operations finish together, so usually only one wait is needed. `asyncio.wait` neither cancels them with
+        # the call nor raises their errors. A value that does not fit in the reply is freed immediately, because the
+        # total may be large.
         results: list[kv_pb2.Result] = []
         repeated: dict[int, Write] = {}
         for position, each in enumerate(self._begun):
@@ -199,12 +198,12 @@ class _Batch:
         return [kv_pb2.Result(state=common_pb2.OK, revision=each) for each in revisions]
 
     def abandon(self) -> None:
-        """Take back the operations that no client waits for."""
+        """Cancel the operations that are still pending."""
         for position, each in enumerate(self._begun):
             if not isinstance(each, _Queued):
                 continue
             if not each.future.cancel() and not each.future.cancelled():
-                # It has ended: asyncio would log an error that nothing has looked at.
+                # Already done. Retrieve any exception so that asyncio does not log it.
                 each.future.exception()
             if self._parts is not None:
                 _note(self._parts[position], each.future)

@@ -1,4 +1,4 @@
-"""`meteora.copy.CopyService`: makes this cluster a copy of another store with revisions."""
+"""`meteora.copy.CopyService`: copies another store into this cluster, preserving its revisions."""
 
 from meteora.node.node import Node
 from meteora.pb.etcd import copy_pb2
@@ -10,14 +10,14 @@ from meteora.state.keyspace.transaction import Delete, Put, Transaction
 
 
 class CopyService:
-    """Takes keys and events. The state machine knows whether they go on where it is."""
+    """Accepts copied keys and events. The state machine checks that they continue from its revision."""
 
     def __init__(self, node: Node, cluster_id: int) -> None:
         self._node = node
         self._headed = Headers(node, cluster_id).headed
 
     async def Copy(self, message: copy_pb2.CopyReq, request: Request) -> copy_pb2.CopyReply:  # noqa: N802  the name in the proto
-        """Take over keys or events of another store. That may have a higher limit for values."""
+        """Import keys or events from another store, whose value size limit may be higher."""
         copied = copied_of(message)
         if request.journal.auditor is not None:
             request.subject = _keys_in(message)

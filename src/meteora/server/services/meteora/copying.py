@@ -1,4 +1,4 @@
-"""The keys and events of another store with revisions, as commands for this cluster's log."""
+"""Converts another store's keys and events into commands for this cluster's log."""
 
 from itertools import groupby
 from typing import Final
@@ -50,5 +50,5 @@ def _change(event: kv_pb2.Event) -> Put | Delete:
 
 
 def refused(refusal: Refusal, revision: int) -> ChangeRefused:
-    """Return the error for what the cluster, which is at `revision`, did not take."""
+    """Return the error for a copy request that the cluster rejected at `revision`."""
     return ChangeRefused(f"the cluster is at revision {revision}: {_WHY_NOT[refusal]}")

@@ -1,10 +1,10 @@
-"""gRPC's health service: it tells load balancers and probes which services this node can serve.
+"""gRPC's health service, which reports to load balancers and probes which services this node can serve.
 
-- Services that need a majority are served once this node is ready, as `/readyz` says it, and until there is no leader
-  to confirm a read. An election that succeeds at once is not reported.
-- All other services, and the server as a whole, whose name is empty, are served while the node is alive, as `/livez`
-  says it. Kubernetes asks for the empty name unless it is told another one, and restarts a container that does not
-  serve. A restart brings no majority back.
+- Services that need a quorum are serving once the node is ready (as in `/readyz`), until no leader can confirm a read.
+  A quick election is not reported.
+- All other services, and the whole server (the empty name), are serving while the node is alive (as in `/livez`).
+  Kubernetes checks the empty name by default and restarts a container that is not serving, but a restart does not
+  restore a quorum.
 """
 
 import asyncio
@@ -18,20 +18,20 @@ from meteora.node import Node
 from meteora.server.web.probes import Probes
 
 CHECK_SECONDS: Final = 0.2
-"""Between checks, which cost nothing while a leader is known."""
+"""Seconds between checks. A ready node that knows a leader sends no messages for them."""
 
 CONFIRM_SECONDS: Final = 0.5
-"""For a leader to confirm that this node is up to date."""
+"""Seconds to wait for the leader to confirm that this node is up to date."""
 
 SERVING: Final = health_pb2.HealthCheckResponse.SERVING
 NOT_SERVING: Final = health_pb2.HealthCheckResponse.NOT_SERVING
 
 
 class HealthReporter:
-    """Keeps the statuses of one node's services true."""
+    """Keeps the health status of one node's services up to date."""
 
     def __init__(self, node: Node, probes: Probes, *, of_cluster: Iterable[str], of_node: Iterable[str]) -> None:
-        """`of_cluster`: the services that need a majority. `of_node`: the others."""
+        """`of_cluster` names the services that need a quorum, and `of_node` all other services."""
         self.servicer = health.aio.HealthServicer()
         self._node = node
         self._probes = probes
@@ -48,7 +48,7 @@ class HealthReporter:
             await asyncio.sleep(CHECK_SECONDS)
 
     async def report(self) -> None:
-        """Check the node, and tell those who watch a service whose status has changed."""
+        """Check the node, and publish each service status that has changed."""
         is_alive = await self._probes.is_alive()
         await self._tell(self._of_node, is_serving=is_alive)
         has_leader = self._is_ready and self._node.leader_id != 0
@@ -56,7 +56,7 @@ class HealthReporter:
         await self._tell(self._of_cluster, is_serving=self._is_ready)
 
     async def stop(self) -> None:
-        """Report that no service is served any more, whatever the node's state."""
+        """Report all services as not serving from now on."""
         await self.servicer.enter_graceful_shutdown()
 
     async def _is_confirmed(self) -> bool:

@@ -1,4 +1,4 @@
-"""`meteora.history.HistoryService`: lists the changes of keys, and takes changes back."""
+"""`meteora.history.HistoryService`: lists and undoes changes to keys."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
@@ -39,16 +39,16 @@ from meteora.state.users import Access
 
 KEY_SECONDS: Final = 0.001
 BYTE_SECONDS: Final = 1 / (1 << 20)
-"""Time that the write of an undo gets beyond that of a request. A retry would only add to the load."""
+"""Seconds per key and per byte that are added to an undo's write timeout. A retry would only add load."""
 
 RECEIVE_SECONDS: Final = 60.0
-"""Seconds for a caller to send its plan, beyond the time that the slowest link needs for the received part."""
+"""Seconds for a caller to send its plan, plus the transfer time of the received bytes on the slowest link."""
 
 MAX_REVERTS: Final = 4
-"""Plans that users without the role root may have in a node's memory. Each user has one at most."""
+"""Maximum number of non-root users' plans in a node's memory. Each user has at most one."""
 
 _KIND: Final = CommandKind.RANGE_TRANSACTION
-"""It has an entry of its own, which a thread applies if it is long."""
+"""An undo's command kind. It gets its own log entry, which is applied on a thread if it is large."""
 
 _REFUSAL: Final = "may not undo this: no role permits reading and writing all these keys"
 
@@ -78,7 +78,7 @@ class _Given(NamedTuple):
 
 
 class HistoryService:
-    """Serves the history of one node. A thread reads it, and makes all that is long."""
+    """Serves one node's history. Long reads and large plans run on a thread."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -96,7 +96,7 @@ class HistoryService:
         request.ensure_may(Access.READ, key, end)
         following = None if listing.next is None else history_pb2.Position(**listing.next._asdict())
         reply = history_pb2.HistoryReply(changes=map(_change, listing.changes), next=following)
-        # Below its feature level the cluster records no times.
+        # The cluster records no revision times at lower feature levels.
         with suppress(ChangeRefused):
             times = self._node.revision_times.times_of(each.revision for each in listing.changes)
             for change, time in zip(reply.changes, times, strict=True):
@@ -104,7 +104,7 @@ class HistoryService:
         return reply
 
     async def PlanUndo(self, message: history_pb2.UndoReq, request: Request) -> history_pb2.PlanUndoReply:  # noqa: N802
-        """Tell what an undo would change."""
+        """Return the changes that an undo would make."""
         await request.admit_read(prefix_range(message.prefix))
         undo, permissions = _undo_of(message, request), request.permissions()
         steps, reply = await self._read_as(permissions, partial(_plan, undo, message.planned_at), request.deadline)
@@ -112,7 +112,7 @@ class HistoryService:
         return reply
 
     async def Undo(self, message: history_pb2.UndoReq, request: Request) -> history_pb2.UndoReply:  # noqa: N802
-        """Make the plan again that the caller has seen, and apply it."""
+        """Recompute the plan that the caller has seen, and apply it."""
         request_id = await request.take_write()
         undo, permissions, planned_at = _undo_of(message, request), request.permissions(), message.planned_at
         if not planned_at:
@@ -141,7 +141,7 @@ class HistoryService:
             )
             return await self._apply(prepared, planned_at, None, permissions, request, None)
 
-    async def _apply(  # noqa: PLR0917  all that two handlers know of an undo
+    async def _apply(  # noqa: PLR0917  shared by `Undo` and `Revert`
         self,
         prepared: _Prepared,
         planned_at: int,
@@ -172,7 +172,7 @@ class HistoryService:
     async def _read_as(
         self, permissions: StreamPermissions, query: Callable[[May, View, Revisions], _T], deadline: float
     ) -> _T:
-        """Run a query that checks the caller's rights as it goes. The read may bring the news of further rights."""
+        """Run a query that checks the caller's permissions. Retry a denial if they changed during the read."""
         while True:
             caller = permissions.caller()
             try:
@@ -183,7 +183,7 @@ class HistoryService:
 
 
 def _unchanged(changed: Sequence[bytes], request: Request) -> history_pb2.UndoReply:
-    """Return the reply of an undo that did nothing. With conflicts, the audit log has it as refused."""
+    """Return the reply for an undo that changed nothing. Conflicts are audited as a refusal."""
     if changed:
         request.error = ChangeRefused("some keys have changed since the plan")
     return history_pb2.UndoReply(conflicts=changed)
@@ -198,7 +198,7 @@ def _change(listed: Listed) -> history_pb2.Change:
 
 
 def _undo_of(message: history_pb2.UndoReq, request: Request) -> Undo:
-    """Return what a request asks for, if its caller may read the prefix."""
+    """Validate a request and return its `Undo`. The caller needs read permission on the prefix, if any."""
     if bool(message.revision) == bool(message.to_revision) or (message.revision and message.prefix):
         raise InvalidRequest("an undo needs either a revision, or a prefix and to_revision")
     if 0 < message.planned_at < (message.revision or message.to_revision):
@@ -211,7 +211,7 @@ def _undo_of(message: history_pb2.UndoReq, request: Request) -> Undo:
 
 
 def _ensure_may(permissions: StreamPermissions, prefix: _Range | None, steps: Sequence[Step]) -> None:
-    """Reject a caller that lacks a right. The error names no key, because the caller may not know of it."""
+    """Reject a caller that lacks a permission. The error names no key, so it can't reveal one."""
     caller = permissions.caller()
     if prefix is not None:
         permissions.ensure_may(Access.READ, *prefix)
@@ -229,7 +229,7 @@ def _plan(
     return steps, reply
 
 
-def _prepare(  # noqa: PLR0917  the last two are those of every query
+def _prepare(  # noqa: PLR0917  every query takes the last two
     undo: Undo, planned_at: int, retried: RequestId | None, may: May, view: View, revisions: Revisions
 ) -> _Prepared:
     steps = plan(undo, planned_at, may, view, revisions)
@@ -237,7 +237,8 @@ def _prepare(  # noqa: PLR0917  the last two are those of every query
     value = encode(transaction)
     if retried is None:
         return _Prepared(steps, conflicts(steps, planned_at, view, revisions), transaction, value)
-    # An earlier attempt may be on its way, or may have changed the keys itself. So only the log can refuse a retry.
+    # An earlier attempt may be in flight, or may itself have changed the keys. So a retry is checked for conflicts only
+    # when it is applied.
     result = None
     with suppress(OutcomeUnknown):
         result = read_result(view, revisions, named(_KIND, retried, b"", value, None))
@@ -250,10 +251,10 @@ async def _received(
     take_place: Callable[[], None],
     timer: asyncio.Timeout,
 ) -> tuple[list[_Given], int]:
-    """Return a caller's plan, and its `planned_at`. Stop at the first key that exceeds a limit or its rights.
+    """Receive a plan and its `planned_at`. Fail at the first key that exceeds a limit or is not permitted.
 
-    `take_place` is called at the first permitted key. So a caller without rights keeps no other one out. Only its
-    message limits a value, which may have been stored under a higher `--max-request-bytes`.
+    `take_place` is called at the first permitted key, so an unauthorized caller can't occupy a slot. Only the message
+    size limits a value, because it may have been stored under a higher `--max-request-bytes`.
     """
     changes: list[_Given] = []
     size_bytes, began_at = 0, asyncio.get_running_loop().time()

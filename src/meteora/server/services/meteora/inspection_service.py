@@ -1,4 +1,4 @@
-"""`meteora.inspection.InspectionService`: what fills the store, and who uses this node."""
+"""`meteora.inspection.InspectionService`: storage usage by prefix, and this node's busiest clients."""
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator, Mapping
@@ -22,14 +22,14 @@ MAX_ROWS: Final = 1_000
 MAX_MILLISECONDS: Final = 60_000
 
 MAX_AT_ONCE: Final = 8
-"""Calls of each method by one user. A count of usage takes some megabytes, and a sample time from each request."""
+"""Maximum concurrent calls per method and user. `Usage` needs a few megabytes, and `Top` slows every request."""
 
 
 class InspectionService:
-    """Counts for one node."""
+    """The inspection service of one node."""
 
     def __init__(self, node: Node, watchers: Mapping[WatchStream, Request]) -> None:
-        """`watchers` has the open streams of watches, with their calls."""
+        """`watchers` maps the open watch streams to their requests."""
         self._node = node
         self._watchers = watchers
         self._counting = Places("du", each=MAX_AT_ONCE, total=2 * MAX_AT_ONCE)
@@ -57,7 +57,7 @@ class InspectionService:
                     )
 
     async def Top(self, message: pb.TopReq, request: Request) -> pb.TopReply:  # noqa: N802
-        """Count requests for a while."""
+        """Sample requests for the given duration, and return the busiest clients and prefixes."""
         if message.milliseconds > MAX_MILLISECONDS:
             raise InvalidRequest(f"a sample can last {MAX_MILLISECONDS // 1000} seconds at most")
         sample, limit = Sample(_grouping(message.grouping), by_bytes=message.by_bytes), _limit(message.grouping)
@@ -80,7 +80,7 @@ class InspectionService:
         )
 
     def _lagging(self, revision: int, limit: int) -> Iterator[pb.LaggingStream]:
-        """Yield the streams that have yet to send an event up to `revision`."""
+        """Yield the streams with an unsent event at or before `revision`, furthest behind first."""
         unsent = ((stream.first_unsent(), request) for stream, request in self._watchers.items())
         lagging = ((*first, request) for first, request in unsent if first is not None and first[0] <= revision)
         for first_revision, watch, request in nsmallest(limit, lagging, key=lambda each: each[0]):

@@ -27,7 +27,7 @@ class KvService:
         self._replies = replies
 
     async def Get(self, message: bytes, request: Request) -> bytes:  # noqa: N802  as in the proto
-        """Return the value of a key: linearizable, unless the client asks for the one that this node has."""
+        """Return a key's value. The read is linearizable unless the client requests a serializable one."""
         get = kv_pb2.GetReq.FromString(message)
         key, serializable = get.key, get.serializable
         request.subject = key
@@ -60,7 +60,7 @@ class KvService:
         return self._replies.written_at(revision)
 
     async def Batch(self, message: kv_pb2.BatchReq, request: Request) -> kv_pb2.BatchReply:  # noqa: N802
-        """Serve many operations, each of which stands for itself."""
+        """Serve a batch of independent operations."""
         request.ensure_count(len(message.operations))
         self._node.counts.batch_operations += len(message.operations)
         return self._replies.batch(await serve_operations(self._node, message.operations, request))

@@ -14,17 +14,17 @@ from meteora.server.requests.request import PART_TIMEOUT_SECONDS, Request
 from meteora.state.keyspace.lease_reads import LeasedKeys
 
 MESSAGE_BYTES: Final = 1 << 20
-"""Bytes of a backup per message. Other clients reject messages above 4 MiB, and a record may be longer."""
+"""Bytes of backup data per message. Stock gRPC clients reject messages above 4 MiB, and a record may be larger."""
 
 EXPORT_RECORDS: Final = 512
-"""In one message: each becomes an object of its own on the event loop, some 0.5 ms for all."""
+"""Records per export message. Building their protobuf objects blocks the event loop for about 0.5 ms."""
 
 MAX_TIMED_REVISIONS: Final = 10_000
-"""Revisions in one request for their times: some 15 ms on the event loop."""
+"""Maximum revisions per `RevisionTimes` request: about 15 ms on the event loop."""
 
 
 class MaintenanceService:
-    """All of the data at once. The caller is judged again once this node has caught up."""
+    """Serves backups, exports and revision times. Each handler rechecks the caller after it has waited."""
 
     def __init__(self, node: Node, cluster_id: int) -> None:
         self._node = node
@@ -47,7 +47,7 @@ class MaintenanceService:
             oldest_unix_ms=round((times.oldest_time() or 0) * 1000),
         )
 
-    # Each is a coroutine that writes, and no generator: a generator can't see how long its client takes.
+    # `Backup` and `Export` write to the call instead of yielding, so that `_send` can time out a slow client.
 
     async def Backup(self, message: maintenance_pb2.BackupReq, request: Request) -> None:  # noqa: N802  the name in the proto
         """Send the state at one index, as a file."""
@@ -67,7 +67,7 @@ class MaintenanceService:
         self._node.counts.backup_sent_at = time.time()
 
     async def Export(self, message: maintenance_pb2.ExportReq, request: Request) -> None:  # noqa: N802  the name in the proto
-        """Send all keys with a prefix; of the past, or on request, only those without a lease."""
+        """Stream all keys with a prefix. Leased keys are omitted on request, or if a revision is given."""
         if len(message.prefix) > MAX_KEY_BYTES:
             raise InvalidRequest(f"a prefix may have at most {MAX_KEY_BYTES} bytes, like a key")
         scans, revision = self._node.scans, message.revision

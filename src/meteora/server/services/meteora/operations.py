@@ -1,6 +1,6 @@
-"""Get, put and delete of Meteora's API, alone or in a batch: each is checked and queued here, after its admission.
+"""Checks and queues the admitted gets, puts and deletes of Meteora's API, single or batched.
 
-Rule: a `may_` function returns False if the client has to ask the leader itself.
+Rule: a `may_` function returns False if the client must be redirected to the leader.
 """
 
 import asyncio
@@ -19,8 +19,10 @@ from meteora.state.kept_results import MAX_RESULTS_OF_CLIENT, read_revisions
 from meteora.state.users import Access
 
 KEPT_REVISIONS: Final = MAX_RESULTS_OF_CLIENT // 2
-"""Puts and deletes whose revisions are kept for a retry, from a client's oldest unfinished write on. More could push
-out the result of that write."""
+"""Number of a client's puts and deletes whose revisions are stored for retries.
+
+The count starts at the client's oldest unfinished write. Storing more could evict that write's result.
+"""
 
 # The numbers of the fields of a `PutReq` and a `DeleteReq`.
 _KEY: Final = 1
@@ -36,7 +38,7 @@ class WrongLeader(NotApplied):
 
 
 def may_get(request: Request, key: bytes, serializable: bool) -> bool:
-    """Return whether this node serves a read. Raises as `Request.reads_here` and `Request.ensure_may`."""
+    """Return whether this node serves a read. Raises the errors of `Request.reads_here` and `ensure_may`."""
     is_here = request.reads_here(serializable)
     request.ensure_may(Access.READ, key)
     return is_here
@@ -67,12 +69,12 @@ class Write:
 
     @property
     def is_retry(self) -> bool:
-        """Whether the client may have sent it before."""
+        """Whether the client may have sent this write before."""
         return self.request_id is not None and self.request_id[3]
 
 
 def write_of(message: Any, is_put: bool) -> Write:
-    """Return the write in a `PutReq` or a `DeleteReq` of a batch, which protobuf has read."""
+    """Convert a batch's decoded `PutReq` or `DeleteReq` to a `Write`."""
     write = Write(is_put)
     write.key, write.tells_revision = message.key, message.tell_revision
     if is_put:
@@ -84,12 +86,12 @@ def write_of(message: Any, is_put: bool) -> Write:
 
 
 def put_of(message: bytes) -> Write:
-    """Return an encoded `PutReq`. Raises protobuf's `DecodeError`."""
+    """Parse an encoded `PutReq`. Raises protobuf's `DecodeError`."""
     return parsed(message, lambda fields: _write(fields, True), kv_pb2.PutReq)
 
 
 def delete_of(message: bytes) -> Write:
-    """Return an encoded `DeleteReq`. Raises protobuf's `DecodeError`."""
+    """Parse an encoded `DeleteReq`. Raises protobuf's `DecodeError`."""
     return parsed(message, lambda fields: _write(fields, False), kv_pb2.DeleteReq)
 
 
@@ -128,7 +130,7 @@ def note_write(request: Request, write: Write) -> None:
 
 
 def may_write(request: Request, write: Write) -> bool:
-    """Return whether this node serves a write. Raises as `Request.writes_here` and `Request.ensure_may`."""
+    """Check a write's permission and size, and return whether this node serves it. Raises `RequestError`."""
     is_here = request.writes_here(write.is_retry)
     request.ensure_may(Access.WRITE, write.key)
     request.ensure_fits(write.value)
@@ -139,7 +141,7 @@ def may_write(request: Request, write: Write) -> bool:
 
 
 def queue_write(node: Node, request: Request, write: Write) -> Written:
-    """Set or remove a key, under the client's request id if it gives one. Raises as `Node.write`."""
+    """Queue a put or delete, with the client's request id if any. Raises the errors of `Node.write`."""
     key, value, deadline, client = write.key, write.value, request.deadline, request.client
     if write.request_id is not None:
         kind = CommandKind.PUT if write.is_put else CommandKind.DELETE
@@ -150,7 +152,10 @@ def queue_write(node: Node, request: Request, write: Write) -> Written:
 
 
 async def kept_revisions(node: Node, request: Request, writes: Iterable[Write]) -> list[int]:
-    """Return the revisions of applied writes that came without a result; 0 if unknown. Raises as `Node.report`."""
+    """Look up the revisions of applied writes that returned no result; 0 if unknown.
+
+    Raises the errors of `Node.report`.
+    """
     names = [(0, 0) if each.request_id is None else (each.request_id[0], each.request_id[1]) for each in writes]
     if not node.revision:
         return [0] * len(names)

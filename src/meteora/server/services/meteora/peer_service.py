@@ -1,4 +1,4 @@
-"""`meteora.peer.PeerService`: the peers' streams, their questions about leases, and nodes that ask to join or begin."""
+"""`meteora.peer.PeerService`: Raft streams, lease requests from peers, joining and bootstrap."""
 
 from meteora.node.node import Node
 from meteora.observability.logs import OnceLog, get_logger
@@ -12,7 +12,7 @@ from meteora.transport.interface import Identity
 
 
 class PeerService(PeerReceiver):
-    """Exchange, from the transport, Join, Meet, Leases and UsersTurn."""
+    """Adds Join, Meet, Leases and UsersTurn to the transport's methods."""
 
     def __init__(self, identity: Identity, node: Node, cluster: Cluster) -> None:
         super().__init__(identity, node.inbox)
@@ -34,13 +34,13 @@ class PeerService(PeerReceiver):
         message: peer_pb2.MeetReq,
         request: Request,  # noqa: ARG002  nothing is refused
     ) -> peer_pb2.MeetReply:
-        """Say which member this node is; to another member also where it reaches the rest."""
+        """Return this node's identity and, to a member of the same cluster, the peer addresses."""
         return self._cluster.introduction(message, self._instance_id)
 
     async def Leases(  # type: ignore[override]  # noqa: N802  it takes a `Request`
         self, message: peer_pb2.LeasesReq, request: Request
     ) -> peer_pb2.LeasesReply:
-        """Answer for the leases, if this node leads."""
+        """Serve a peer's lease renewals and TTL queries, if this node is the leader."""
         return await answer_as_leader(self._node, message, request.deadline)
 
     async def UsersTurn(  # type: ignore[override]  # noqa: N802  it takes a `Request`
@@ -52,7 +52,7 @@ class PeerService(PeerReceiver):
         return await answer_turn(self._node, message)
 
     def _warn_of_wildcards(self, newcomer_address: str, caller: str) -> None:
-        """Say that 0.0.0.0 means another host there than here, if the caller is on another host."""
+        """Warn if the joining node is on another host and either node advertises a wildcard address."""
         if caller.startswith(("ipv4:127.", "ipv6:[::1]", "ipv6:%5B::1%5D", "unix:")):
             return
         for address in (self._own_address, newcomer_address):

@@ -1,4 +1,4 @@
-"""`meteora.raft.RaftService`: the cluster, as this node sees it, and changes of its members and its leader."""
+"""`meteora.raft.RaftService`: cluster status, membership changes and leadership transfer."""
 
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -16,7 +16,7 @@ from meteora.server.requests.request import Request
 from meteora.server.services.meteora.replies import Replies
 
 OPENING_SECONDS = 0.5
-"""Seconds for which a status waits for a new member to open. Most do by then, and clients wait twice as long."""
+"""Seconds that `NodeStatus` waits for a new member to catch up. Usually enough; clients wait twice as long."""
 
 _ROLES = {
     RoleName.FOLLOWER: raft_pb2.FOLLOWER,
@@ -38,7 +38,7 @@ class RaftService:
     def __init__(
         self, node: Node, cluster: Cluster, replies: Replies, disconnected: Callable[[], Collection[int]]
     ) -> None:
-        """`disconnected` returns the peers without a stream."""
+        """`disconnected` returns the ids of the peers that this node is not connected to."""
         self._disconnected = disconnected
         self._node = node
         self._cluster = cluster
@@ -49,7 +49,7 @@ class RaftService:
         message: common_pb2.Null,  # noqa: ARG002  the servicer's signature
         request: Request,  # noqa: ARG002  likewise
     ) -> raft_pb2.StatusReply:
-        """The members and the leader as this node knows them."""
+        """Return this node's view of the members and the leader."""
         return self._replies.status()
 
     async def NodeStatus(  # noqa: N802  the method's name in the proto
@@ -57,7 +57,7 @@ class RaftService:
         message: common_pb2.Null,  # noqa: ARG002  the servicer's signature
         request: Request,
     ) -> raft_pb2.NodeStatusReply:
-        """Where this node stands. A new member names no members until it has caught up."""
+        """Return this node's status. A new member lists no members until it has caught up."""
         if not self._node.opening.is_open:
             with suppress(NotApplied):
                 await self._node.opening.wait(min(request.deadline, request.began_at + OPENING_SECONDS))
@@ -115,6 +115,6 @@ class RaftService:
     async def TransferLeadership(  # noqa: N802  the method's name in the proto
         self, message: raft_pb2.TransferReq, request: Request
     ) -> raft_pb2.ChangeReply:
-        """Let another node lead."""
+        """Transfer leadership to another member."""
         await self._cluster.transfer(message.node_id, request)
         return self._replies.change(common_pb2.OK)

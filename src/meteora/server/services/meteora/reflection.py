@@ -12,7 +12,7 @@ from meteora.descriptors import POOL
 
 
 class _Symbols:
-    """`POOL` as the servicer asks it. It finds methods by their names, too, as the protocol wants it."""
+    """A wrapper for `POOL` that also resolves method names, as the reflection protocol requires."""
 
     def __getattr__(self, name: str) -> Any:
         return getattr(POOL, name)

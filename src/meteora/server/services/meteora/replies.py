@@ -1,4 +1,4 @@
-"""The common part of all public replies: the members' addresses and the leader. Made once per state of the cluster."""
+"""Replies with the member addresses and the leader id, cached until either changes."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -17,7 +17,7 @@ _STALENESS_MILLISECONDS: Final = b"\x30"
 
 
 class Replies:
-    """The replies that depend on nothing but the members and the leader. They are shared, so nobody may change them."""
+    """Cached replies that depend only on the members and the leader. Callers must not modify them."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -43,12 +43,12 @@ class Replies:
         return self._written
 
     def written_at(self, revision: int) -> bytes:
-        """Encode the same with the revision."""
-        # Encoded fields can follow one another in any order, and copying the members' addresses takes long.
+        """Encode OK for a put or a delete, with its revision."""
+        # Append the encoded field: field order does not matter, and copying the member addresses is slow.
         return self.written() + _REVISION + varint(revision)
 
     def get(self, value: bytes | None, state: AppliedState | None) -> bytes:
-        """Encode OK with the value, or NOT_FOUND; and for a stale read, which has a `state`, how old that may be."""
+        """Encode OK with the value, or NOT_FOUND. A serializable read passes `state` to report its staleness."""
         self._refresh()
         head = self._not_found if value is None else self._found
         if state is not None:
@@ -64,14 +64,14 @@ class Replies:
         return reply.SerializeToString()
 
     def batch(self, results: Iterable[kv_pb2.Result]) -> kv_pb2.BatchReply:
-        """These results."""
+        """Return a batch reply with these results."""
         self._refresh()
         reply = kv_pb2.BatchReply(results=results)
         reply.MergeFrom(self._batch)
         return reply
 
     def status(self) -> raft_pb2.StatusReply:
-        """OK."""
+        """Return the shared status reply."""
         self._refresh()
         return self._status
 
@@ -83,7 +83,7 @@ class Replies:
 
 
 def address_map(members: Members) -> dict[int, common_pb2.NodeAddress]:
-    """The members' addresses as the API has them."""
+    """Return the member addresses as protobuf messages, by node id."""
     return {
         node_id: common_pb2.NodeAddress(kv_address=member.kv_address, raft_address=member.raft_address)
         for node_id, member in members.by_id.items()

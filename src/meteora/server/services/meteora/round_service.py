@@ -1,4 +1,4 @@
-"""`meteora.round.RoundService`: lets programs that change the same keys share a commit. All is on the fast path."""
+"""`meteora.round.RoundService`: group commit for clients that change the same keys. Handlers run without a task."""
 
 from functools import partial
 from itertools import count
@@ -14,7 +14,7 @@ from meteora.state.users import Access, Permission
 
 
 class RoundService:
-    """Serves the rounds of one node. Clients prefer the leader, and so meet there."""
+    """Serves one node's rounds. Clients prefer the leader, so they usually share its rounds."""
 
     def __init__(self, kv: KvService) -> None:
         self._operations = kv.operations
@@ -35,7 +35,7 @@ class RoundService:
         return reply.SerializeToString()
 
     async def Commit(self, message: bytes, request: Request) -> bytes | Parts:  # noqa: N802
-        """Apply a transaction at the end of its round; at once if its ticket has ended."""
+        """Apply a transaction at the end of its round, or immediately if it is a retry or its ticket has expired."""
         asked, request_id = round_pb2.CommitReq.FromString(message), request.request_id()
         is_retry = request_id is not None and request_id.retry
         needs = [(Access.READWRITE, *prefix_range(asked.ticket.prefix))]
@@ -60,7 +60,7 @@ class RoundService:
             rounds.finish(0 if request.effect is None else request.effect.revision)
 
     async def Leave(self, message: bytes, request: Request) -> bytes:  # noqa: N802
-        """Pass a ticket on."""
+        """Release a ticket without committing."""
         await request.admit_read(serializable=True)
         if rounds := self._held(round_pb2.Ticket.FromString(message), request):
             rounds.pass_on()
@@ -74,7 +74,7 @@ class RoundService:
 
 
 def _beyond(prefix: bytes, transaction: Transaction) -> list[Keys]:
-    """Return the keys of a transaction that are not all within a prefix."""
+    """Return the transaction's keys and ranges that are not entirely within a prefix."""
     named: list[Keys] = []
     for part in parts_of(transaction):
         if isinstance(part, Put):
@@ -92,5 +92,5 @@ def _may_read(request: Request, keys: Keys) -> bool:
 
 
 def _ensure_may(request: Request, prefix: bytes) -> None:
-    """Reject a caller that may not see the writes of the others, or has no reason to hold them up."""
+    """Require read and write permission: a ticket holder sees other clients' writes and can delay them."""
     request.ensure_may(Access.READWRITE, *prefix_range(prefix))

@@ -1,11 +1,11 @@
-"""The rounds of one prefix: programs get its ticket one after another, and their transactions are proposed together.
+"""The rounds of one prefix: clients hold its ticket one at a time, and their transactions are proposed together.
 
 Rules:
 
-- A round only orders attempts. The compares of its transactions keep the keys right, with or without it.
-- A round ends when nobody waits, so a lone program never waits for company.
-- A round begins when the one before is applied. So its programs know all other writes from their watches.
-- A program sees an earlier transaction only if it may read all keys that the transaction names.
+- A round only orders attempts. The transactions' compares ensure correctness, with or without rounds.
+- A round ends when no client is waiting, so a single client is never delayed.
+- A round starts once the previous one is applied, so its clients learn of all other writes from their watches.
+- A client sees an earlier transaction only if it may read all keys that the transaction names.
 """
 
 import asyncio
@@ -16,13 +16,13 @@ from typing import Final, NamedTuple
 from meteora.pb.etcd import round_pb2, rpc_pb2
 
 ROUND_SECONDS: Final = 0.02
-"""Seconds that a transaction waits for later ones at most."""
+"""Maximum seconds that a transaction waits for later ones."""
 
 ROUND_BYTES: Final = 64 << 10
-"""Bytes of transactions from which a round ends: each later program would get all of them."""
+"""Bytes of transactions at which a round ends, because each later client would receive all of them."""
 
 TICKET_SECONDS: Final = 0.2
-"""Seconds after which a program loses the ticket, and after which a prefix without programs is forgotten."""
+"""Seconds after which a ticket expires, and after which an idle prefix is dropped."""
 
 Keys = tuple[bytes, bytes]
 """A key, and the end of its range as in a request."""
@@ -41,23 +41,23 @@ class _Held(NamedTuple):
 
 
 class Rounds:
-    """The programs that wait for one prefix, and the transactions of its present round."""
+    """The clients that wait for one prefix, and the transactions of its current round."""
 
     def __init__(self, prefix: bytes, numbers: Iterator[int], forget: Callable[[], object]) -> None:
-        """`numbers` are those of tickets, and never 0. `forget` is called when this object is no longer in use."""
+        """`numbers` yields nonzero ticket numbers. `forget` is called when this object is no longer in use."""
         self._prefix = prefix
         self._numbers = numbers
         self._forget = forget
         self._loop = asyncio.get_running_loop()
         self._waiting: deque[_Waiter] = deque()
         self._ticket = 0
-        """The number that a program holds; 0 if none does."""
+        """The number of the outstanding ticket, or 0."""
         self._is_alone = False
-        """Whether the program that got the last ticket needs a round of its own."""
+        """Whether the latest ticket holder needs a round of its own."""
         self._held: list[_Held] = []
         self._held_bytes = 0
         self._unapplied = 0
-        """Transactions that were released, and have no result yet."""
+        """Number of released transactions that have no result yet."""
         self._revision = 0
         self._round_timer: asyncio.TimerHandle | None = None
         self._ticket_timer: asyncio.TimerHandle | None = None
@@ -65,7 +65,7 @@ class Rounds:
     def enter(
         self, deadline: float, may_read: Callable[[Keys], bool], *, is_alone: bool
     ) -> "asyncio.Future[round_pb2.EnterReply]":
-        """Queue a program for the ticket. At the deadline, in the loop's time, it gets a reply without one."""
+        """Queue a client for the ticket. At `deadline` (loop time), the client gets a reply without a ticket."""
         reply: asyncio.Future[round_pb2.EnterReply] = self._loop.create_future()
         self._waiting.append(_Waiter(reply, is_alone, may_read))
         self._advance()
@@ -79,9 +79,9 @@ class Rounds:
         return number == self._ticket != 0
 
     async def hold(self, transaction: rpc_pb2.TxnRequest, beyond: Sequence[Keys]) -> None:
-        """Keep the transaction of the ticket's holder until the round ends. Then propose it, and call `finish`.
+        """Hold the ticket holder's transaction until the round ends. The caller then proposes it and calls `finish`.
 
-        `beyond` has the keys that it names outside the prefix.
+        `beyond` lists the transaction's keys outside the prefix.
         """
         released: asyncio.Future[None] = self._loop.create_future()
         self._held.append(_Held(transaction, beyond, released))
@@ -98,13 +98,13 @@ class Rounds:
             raise
 
     def finish(self, revision: int) -> None:
-        """Note the end of a held transaction, and the revision after it; 0 if that is unknown."""
+        """Record that a released transaction has finished at `revision`, which is 0 if unknown."""
         self._revision = max(self._revision, revision)
         self._unapplied -= 1
         self._advance()
 
     def pass_on(self) -> None:
-        """End the ticket of its holder."""
+        """Release the current ticket."""
         self._ticket = 0
         self._advance()
 
