@@ -140,9 +140,10 @@ class SegmentFolder:
         """
         is_filled = False
         try:
-            with disk_errors(self.path), self._filled.open("wb", buffering=0) as file:
+            with disk_errors(self.path), self._filled.open("wb") as file:
                 for offset in range(0, size_bytes, len(_ZEROS)):
                     file.write(_ZEROS)
+                    file.flush()
                     _begin_writeback(file.fileno(), offset)
                     if self._fills_no_more.wait(FILL_PAUSE_SECONDS):
                         return False

@@ -184,7 +184,7 @@ class TablesWriter:
     def _store(self, contents: Iterable[bytes], path: Path) -> Table:
         digest = new_digest()
         size_bytes = 0
-        with disk_errors(path), path.open("wb", buffering=0) as file:
+        with disk_errors(path), path.open("wb") as file:
             for piece in contents:
                 file.write(piece)
                 digest.update(piece)

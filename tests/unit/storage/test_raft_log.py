@@ -2,11 +2,9 @@
 
 import asyncio
 import os
-import resource
 import shutil
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +21,7 @@ from meteora.storage.log_writer import BATCH_BYTES
 from meteora.storage.raft_log import RaftLog
 from meteora.storage.segment_files import SegmentFile
 from tests.unit.storage.failing_fsyncs import make_fsyncs_fail
+from tests.unit.storage.file_limits import no_file_above
 from tests.unit.storage.raft_logs import EVERYTHING, all_entries, append, entries_of, opened, reset
 
 pytestmark = pytest.mark.usefixtures("no_leaks")
@@ -263,17 +262,6 @@ def test_a_fetch_of_entries_that_were_replaced_meanwhile_has_those_that_are_left
 
 
 # After a failure
-
-
-@contextmanager
-def no_file_above(limit_bytes: int) -> Iterator[None]:
-    """Every write that would make a file longer fails."""
-    limits = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (limit_bytes, limits[1]))
-    try:
-        yield
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, limits)
 
 
 def fail_to_append(log: RaftLog) -> None:
