@@ -150,7 +150,9 @@ class SpaceMonitor:
         """Return (free bytes, node id) of the fullest disk with less free than twice its state size, or None."""
         usages = {member: usage for member, (_, usage) in self._others.items()} | {self._node_id: self.own}
         tight = (
-            (each.free_bytes, member) for member, each in usages.items() if 0 < each.free_bytes < 2 * each.stored_bytes
+            (each.free_bytes, member)
+            for member, each in usages.items()
+            if (each.free_bytes or each.is_disk_low) and each.free_bytes < 2 * each.stored_bytes
         )
         return min(tight, default=None)
 

@@ -67,6 +67,13 @@ def test_without_a_quota_there_is_no_end() -> None:
 # The disk
 
 
+@pytest.mark.parametrize(("space", "fullest"), [(DiskSpace(0, GIB), (0, 1)), (None, None)], ids=["full", "unmeasured"])
+def test_disk_without_a_free_byte_limits_deletes(space, fullest) -> None:
+    monitor = watch(quota_bytes=0, min_free_bytes=MIB)
+    monitor.measured(MIB, space)
+    assert monitor.fullest_disk() == fullest
+
+
 @pytest.mark.parametrize(
     ("looks", "is_low"),
     [([100], False), ([99], True), ([99, 124], True), ([99, 125], False), ([99, 125, 100], False)],
