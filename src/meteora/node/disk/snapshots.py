@@ -89,7 +89,8 @@ class OutgoingSnapshots:
         self.created = 0
         """The number of snapshots created."""
         self._users = 0
-        self._used_at = 0.0
+        self._used_at = inf
+        """When the snapshot's files were last used; infinity if there are none."""
         self._changed = asyncio.Condition()
         self.held_index: float = inf
         """The index after which the log must keep entries for the snapshot's receivers; infinity without a snapshot."""
@@ -139,10 +140,11 @@ class OutgoingSnapshots:
 
     async def drop_unused(self, now: float) -> None:
         """Remove the snapshot if it has been unused for `KEEP_SECONDS`. Raises `DiskFailure`."""
-        if self._manifest is None or self._users or now - self._used_at < KEEP_SECONDS or self._changed.locked():
+        if self._users or now <= self._used_at + KEEP_SECONDS or self._changed.locked():
             return
         async with self._changed:
             self.doubt()
+            self._used_at = inf
             await self._disk.run(remove, self._directory)
 
 

@@ -160,6 +160,16 @@ def test_the_log_is_held_for_as_long_as_the_snapshot_is_kept(tmp_path: Path) -> 
     with_maker(tmp_path, story)
 
 
+def test_files_of_an_invalidated_snapshot_are_removed(tmp_path: Path) -> None:
+    async def story(one: Maker) -> None:
+        await _index_of_lent(one, 1)
+        one.snapshots.doubt()
+        await one.snapshots.drop_unused(inf)
+        assert not one.directory.exists()
+
+    with_maker(tmp_path, story)
+
+
 def test_a_snapshot_in_use_is_not_dropped(tmp_path: Path) -> None:
     async def story(one: Maker) -> None:
         async with one.snapshots.lent(1) as source:
