@@ -118,7 +118,7 @@ def _answer(stream: ServerStream, response: Response, *, is_head: bool) -> None:
 
 
 def _refuse(stream: ServerStream, reason: str) -> None:
-    _answer(stream, text_response(503, reason), is_head=False)
+    _answer(stream, text_response(503, reason), is_head=_asked(stream.known.headers)[0] == "HEAD")
 
 
 async def _drained(stream: ServerStream) -> None:

@@ -6,6 +6,7 @@ from contextlib import asynccontextmanager
 
 import pytest
 
+from meteora.http2.bounds import Bounds
 from meteora.rpc.host import RpcServer
 from meteora.web import Request, Response, WebApplication, application, over_http2, text_response
 from tests.rpc.http2_client import Http2Client, http2_client
@@ -61,9 +62,9 @@ class Served:
 
 
 @asynccontextmanager
-async def serving() -> AsyncIterator[tuple[Served, str]]:
+async def serving(bounds: Bounds | None = None) -> AsyncIterator[tuple[Served, str]]:
     served = Served()
-    server = RpcServer("127.0.0.1", 0, max_message_bytes=1000)
+    server = RpcServer("127.0.0.1", 0, max_message_bytes=1000, bounds=bounds)
     server.serve_web(served.application)
     try:
         await server.start()
@@ -82,6 +83,15 @@ async def slow_client(address: str, bytes_per_second: int) -> AsyncIterator[Http
 
 async def asked(client: Http2Client, method: str, path: str, body: bytes = b"") -> Answer:
     return await client.request(body, method=method, path=path, **PLAIN)
+
+
+def test_rejected_head_request_gets_no_body() -> None:
+    async def story() -> None:
+        async with serving(Bounds(max_requests=0)) as (_, address), http2_client(address) as client:
+            response = await asked(client, "HEAD", "/")
+            assert (response.status, response.body) == (503, b"")
+
+    run(story())
 
 
 def test_a_request_is_answered_with_its_host_as_a_header() -> None:
