@@ -65,7 +65,9 @@ class Archiver:
 
     def __init__(self, client: Client, location: Location, keep_seconds: float) -> None:
         if location.timeline:
-            raise ConfigurationError(f"the archiver chooses its timeline: leave out /{location.timeline}")
+            raise ConfigurationError(
+                f"the archiver selects the timeline automatically: remove /{location.timeline} from the location"
+            )
         self.progress = Progress()
         self._client = client
         self._location = location
@@ -87,11 +89,9 @@ class Archiver:
         """Archive until cancelled. Raises `ArchiveRefused`, or the `RequestError` of a cluster that refuses."""
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._repeat(self._term, "archiving has failed", RETRY_SECONDS, asyncio.Event()))
+                tasks.create_task(self._repeat(self._term, "archiving failed", RETRY_SECONDS, asyncio.Event()))
                 # No moment of a new line can be restored until its first base.
-                await self._repeat(
-                    self._keep_up, "the archive's upkeep has failed", ROUND_SECONDS, self._timeline_began
-                )
+                await self._repeat(self._keep_up, "archive maintenance failed", ROUND_SECONDS, self._timeline_began)
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         finally:
@@ -156,7 +156,9 @@ class Archiver:
         timelines = await asyncio.to_thread(self._timelines)
         ensure_related(timelines, store.cluster_id)
         if not timelines:
-            self._failures.warning("a new archive begins", "", remedy="if this location had one, mount its disk")
+            self._failures.warning(
+                "starting a new archive", "", remedy="if this location already had an archive, mount its disk"
+            )
         return timeline_of(self._location, timelines, store.cluster_id)
 
     def _timelines(self) -> list[ArchiveTimeline]:
@@ -182,7 +184,7 @@ class Archiver:
         """Return when the archive lacks a revision and gets no file, or when the writer does not renew its claim."""
         progress = self.progress
         progress.role, progress.revision = "standby", timeline.recorded_revision
-        _log.info("another copy writes the archive", timeline=timeline.folder)
+        _log.info("standing by for another archiver", timeline=timeline.folder)
         newest = timeline.name(max(timeline.changes)) if timeline.changes else ""
         claim, check_at, lacks_base, stalls = Claim(), 0.0, True, 0
         while True:
@@ -283,7 +285,7 @@ class Archiver:
         if with_keys or version > timeline.users_version or term.doubts_users:
             backup, validator = Backup(self._claimant.running_ns()), TermValidator(term, self._ensure_running)
             base = bases.take(self._client, timeline, backup, validator, with_keys=with_keys)
-            _log.info("took a base" if with_keys else "archived the users", revision=base.revision)
+            _log.info("took a base backup" if with_keys else "archived the users", revision=base.revision)
         if with_keys:
             self._upkeep.note_fresh(now)
         if term.is_connected:

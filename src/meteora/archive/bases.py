@@ -121,7 +121,7 @@ def records_of(timeline: ArchiveTimeline, file: Base | UsersFile) -> Iterator[Pa
         try:
             yield from BackupReader(source).records()
         except BackupDamaged as error:
-            raise ArchiveDamaged(f"{name} is damaged: {error}") from None
+            raise ArchiveDamaged(f"{name} is corrupt: {error}") from None
 
 
 def verify(timeline: ArchiveTimeline, file: Base | UsersFile) -> None:

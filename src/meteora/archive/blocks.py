@@ -72,21 +72,21 @@ def read_blocks(timeline: ArchiveTimeline, file: Changes) -> Iterator[Block]:
                 facts_bytes, events_bytes, checksum = _HEAD.unpack(source.read(_HEAD.size))
                 left_bytes -= _HEAD.size + facts_bytes + events_bytes
                 if left_bytes < 0:
-                    raise ValueError("it ends too early")
+                    raise ValueError("it is truncated")
                 encoded_facts, events = source.read(facts_bytes), source.read(events_bytes)
                 if crc32(events, crc32(encoded_facts)) != checksum:
                     raise ValueError("a checksum does not match")
                 fields = json.loads(encoded_facts)
                 facts = Facts(*(fields[each] for each in Facts._fields))
                 if facts.after != revision:
-                    raise ValueError("it has other revisions than its name")
+                    raise ValueError("its revisions do not match its name")
                 yield Block(facts, events)
                 revision = facts.revision
             if left_bytes or revision != file.revision:
-                raise ValueError("it has another end than its name")
+                raise ValueError("its length or last revision does not match its name")
     except struct.error:
-        raise ArchiveDamaged(f"{name} is damaged after revision {revision}: it ends too early") from None
+        raise ArchiveDamaged(f"{name} is corrupt after revision {revision}: it is truncated") from None
     except ValueError as error:
-        raise ArchiveDamaged(f"{name} is damaged after revision {revision}: {error}") from None
+        raise ArchiveDamaged(f"{name} is corrupt after revision {revision}: {error}") from None
     except OSError as error:
         raise ArchiveUnavailable(f"{name}: {error.strerror}") from error

@@ -38,7 +38,7 @@ class Bucket(Location):
         self._store = _store_at(url, AWS_DISABLE_BULK_DELETE="true")
         self._patient_store = _store_at(url, AWS_TIMEOUT=LONG_TIMEOUT)
         if isinstance(self._store, MemoryStore):
-            raise ConfigurationError(f"{url} ends with this process: name a directory or a bucket")
+            raise ConfigurationError(f"{url} is not persistent: specify a directory or a bucket")
 
     def _store_for(self, size_bytes: int) -> ObjectStore:
         return self._patient_store if size_bytes > SHORT_BYTES else self._store

@@ -48,16 +48,20 @@ def place_of(location: Location, target: Target, warn: Warn) -> Place:
         if target.revision == inf and other.first_ms <= target.unix_ms:
             if other.follows(place.timeline) and target.unix_ms < inf:
                 raise ArchiveRefused(
-                    f"the newer timeline {other.folder} has this time, but no base for it: choose a time that "
-                    f"`meteora archive --list` shows, or add /{place.timeline.folder} to the location for the state before"
+                    f"the newer timeline {other.folder} covers this time, but has no base backup for it: choose a "
+                    f"time that `meteora archive --list` shows, or add /{place.timeline.folder} to the location for "
+                    "the earlier state"
                 )
-            warn(f"the newer timeline {other.folder} has no base for this moment: using {place.timeline.folder}")
+            warn(
+                f"the newer timeline {other.folder} has no base backup for this point in time: using "
+                f"{place.timeline.folder}"
+            )
     for other in timelines[: timelines.index(place.timeline)] if target.revision == inf else ():
         # A cluster may run although its archiver does not.
         if other.cluster_id != place.timeline.cluster_id and other.bases:
             warn(
-                f"using timeline {place.timeline.folder}, of a restored cluster. If that was a drill, add "
-                f"/{other.folder} to the location"
+                f"using timeline {place.timeline.folder}, which belongs to a restored cluster. If that was a drill, "
+                f"add /{other.folder} to the location"
             )
     return place
 
@@ -74,9 +78,12 @@ def own_place_of(location: Location, target: Target, cluster_id: int, revision: 
     )
     if places := _places(own, target):
         if places[0].timeline is not latest:
-            raise question("the cluster may have lost this moment at a break", own)
+            raise question("the cluster may have lost this point in time at a break in its history", own)
         if any(gap.after >= places[0].revision for gap in latest.gaps):
-            warn("a gap follows this moment: if the cluster's disks were put back then, it is of the lost history")
+            warn(
+                "a gap follows this point in time: if the cluster's disks were rolled back during the gap, the point "
+                "belongs to the lost history"
+            )
         return _only(places, own)
     # A restored cluster begins above the revisions of its source. So a line with higher ones is no source of this one.
     sources = [
@@ -84,8 +91,11 @@ def own_place_of(location: Location, target: Target, cluster_id: int, revision: 
     ]
     place = _only([place for each in sources for place in _places([each], target)], own + sources)
     if own and not latest.follows(place.timeline):
-        raise question("only a cluster that ran beside this one has this moment", [place.timeline])
-    warn(f"this moment is of cluster {place.timeline.cluster_id:016x}: check that this cluster was restored from that")
+        raise question("only a cluster that ran concurrently with this one has this point in time", [place.timeline])
+    warn(
+        f"this point in time belongs to cluster {place.timeline.cluster_id:016x}: check that this cluster was "
+        "restored from it"
+    )
     return place
 
 
@@ -113,10 +123,12 @@ def _only(places: list[Place], timelines: list[ArchiveTimeline]) -> Place:
     if len(places) == 1:
         return places[0]
     if places:
-        raise question("several timelines have this moment", [each.timeline for each in reversed(places)])
+        raise question("several timelines contain this point in time", [each.timeline for each in reversed(places)])
     if spans := [_span(each) for each in timelines if each.bases]:
-        raise ArchiveRefused(f"the archive lacks this moment: it reaches {', and '.join(spans)}")
-    raise ArchiveRefused("the archive has no complete base of the cluster: wait until `meteora archive` has taken one")
+        raise ArchiveRefused(f"the archive does not contain this point in time: it ranges {', and '.join(spans)}")
+    raise ArchiveRefused(
+        "the archive has no complete base backup of the cluster: wait until `meteora archive` has taken one"
+    )
 
 
 def question(reason: str, timelines: list[ArchiveTimeline]) -> ArchiveRefused:
@@ -127,5 +139,5 @@ def question(reason: str, timelines: list[ArchiveTimeline]) -> ArchiveRefused:
 
 def _span(timeline: ArchiveTimeline) -> str:
     if not timeline.bases:
-        return "without a base"
+        return "without a base backup"
     return f"from {moment_text(*timeline.bases[0][:2])} to {moment_text(timeline.revision, timeline.unix_ms)}"

@@ -59,7 +59,7 @@ async def _ensure_not_behind(store: EtcdStore, timeline: ArchiveTimeline) -> Non
     if (revision := await store.revision()) < timeline.revision:
         raise Broken(f"the cluster has gone back from revision {timeline.revision} to {revision}")
     if (await store.ask(AUTH_STATUS, common_pb2.Null())).revision < timeline.users_version:
-        raise Broken("the cluster has gone back to earlier users")
+        raise Broken("the cluster's users and roles were rolled back")
 
 
 async def ensure_same_history(store: EtcdStore, timeline: ArchiveTimeline) -> None:
@@ -77,7 +77,7 @@ async def ensure_same_history(store: EtcdStore, timeline: ArchiveTimeline) -> No
     if not kept:
         return
     if min(kept.values()) > timeline.unix_ms + JITTER_MS:
-        raise Broken(f"the cluster has made its revision {min(kept)} after the end of the timeline")
+        raise Broken(f"the cluster wrote revision {min(kept)} after the end of the timeline")
     agreed = [each for each, unix_ms in kept.items() if abs(unix_ms - archived[each]) <= JITTER_MS]
     early = [each for each in agreed if archived[each] <= archived[revisions[-1]] - COMPARED_MS]
     first = max(early, default=min(kept))
@@ -115,7 +115,7 @@ async def _compare(store: EtcdStore, timeline: ArchiveTimeline, files: list[Chan
                     elif (event := live.popleft()).kv.mod_revision > after:
                         found.append(event)
                 if found != [each for each in block.events() if each.kv.mod_revision > after]:
-                    raise Broken(f"the cluster has other changes in revisions {after + 1} to {last}")
+                    raise Broken(f"the cluster has different changes in revisions {after + 1} to {last}")
                 after = last
 
 

@@ -42,7 +42,7 @@ class Coverage:
         timeline = self.timeline
         usable = [each for each in timeline.bases if self._is_whole(each)]
         if not timeline.bases:
-            self.problems += [] if self._has_ended else [f"{timeline.folder} has no complete base"]
+            self.problems += [] if self._has_ended else [f"{timeline.folder} has no complete base backup"]
             return
         for file in timeline.users:
             self._is_whole(file)
@@ -57,7 +57,8 @@ class Coverage:
                 self.spans[-1] = span._replace(base=self.spans[-1].base)
         if not self._has_ended and not (self.spans and self.spans[-1].revision >= timeline.revision):
             self.problems.append(
-                f"the last moment of {timeline.folder} can't be restored: restart the archiver, which takes a new base"
+                f"the latest revision of {timeline.folder} can't be restored: restart the archiver to take a new base "
+                "backup"
             )
 
     def _holes(self, files: list[Changes]) -> Iterator[str]:
@@ -68,7 +69,7 @@ class Coverage:
             revision = max(revision, end)
         for one, other in pairwise(sorted(files)):
             if one.writer == other.writer and one.last + 1 < other.first and one.revision == other.after:
-                yield f"the file after {timeline.name(one)} is missing, with a list of leases"
+                yield f"the file after {timeline.name(one)} is missing: it held a lease list"
         for earlier, later in pairwise(timeline.users):
             if later.previous > earlier.version:
                 yield f"the file after {timeline.name(earlier)} is missing"

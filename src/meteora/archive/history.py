@@ -22,8 +22,8 @@ def history_of(location: Location, wants: Wants, warn: Warn) -> Iterator[PastCha
         for number, change in enumerate(_of_timeline(timeline, wants, warn)):
             if number == 0 and timeline is not timelines[-1]:
                 warn(
-                    f"the changes up to revision {change.revision} are of the earlier timeline {timeline.folder}: a "
-                    "restore may have taken them back"
+                    f"the changes up to revision {change.revision} belong to the earlier timeline {timeline.folder}: "
+                    "a restore may have reverted them"
                 )
             yield past_change(change)
 

@@ -102,7 +102,7 @@ def parse(kind: type[_File], name: str) -> _File | None:
 def moment_text(revision: int, unix_ms: int) -> str:
     """Return a moment as messages name it."""
     time = time_of(unix_ms)
-    return f"revision {revision} of {time_text(time) if time else 'an unknown time'}"
+    return f"revision {revision} at {time_text(time) if time else 'an unknown time'}"
 
 
 class ArchiveTimeline:
@@ -180,8 +180,8 @@ class ArchiveTimeline:
         if self.is_gap(after):
             return ArchiveDamaged(f"{self.folder} has a gap: the cluster compacted {lacking} before they were archived")
         before = [each for each in self.changes if each.revision == after]
-        name = f"the file after {self.name(before[-1])}" if before else f"a file of {self.folder}/changes"
-        return ArchiveDamaged(f"{name} is missing, with {lacking}")
+        name = f"the file after {self.name(before[-1])}" if before else f"a file in {self.folder}/changes"
+        return ArchiveDamaged(f"{name} is missing, so the archive lacks {lacking}")
 
     def is_gap(self, revision: int) -> bool:
         """Return whether a recorded gap follows a revision."""
@@ -214,7 +214,7 @@ def existing_timelines(location: Location) -> list[ArchiveTimeline]:
     """Do as `timelines_of`, and raise `ArchiveRefused` if there are none."""
     if timelines := timelines_of(location):
         return timelines
-    raise ArchiveRefused("there is no archive at this location: name the one that `meteora archive` was given")
+    raise ArchiveRefused("there is no archive at this location: specify the location that `meteora archive` writes to")
 
 
 def ensure_related(timelines: list[ArchiveTimeline], cluster_id: int) -> None:
@@ -222,6 +222,6 @@ def ensure_related(timelines: list[ArchiveTimeline], cluster_id: int) -> None:
     for timeline in timelines:
         if not are_related(timeline.cluster_id, cluster_id):
             raise ArchiveRefused(
-                f"the archive is of cluster {timeline.cluster_id:016x}, and cluster {cluster_id:016x} was not restored or "
-                "recovered from that: choose another location"
+                f"the archive belongs to cluster {timeline.cluster_id:016x}, and cluster {cluster_id:016x} was not "
+                "restored or recovered from it: choose another location"
             )

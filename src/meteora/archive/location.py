@@ -63,9 +63,13 @@ def location_of(text: str) -> Location:
 
 def _root_at(text: str) -> Location:
     if not text:
-        raise ConfigurationError("the archive's location is empty: name a directory, or a URL such as s3://bucket/path")
+        raise ConfigurationError(
+            "the archive's location is empty: specify a directory, or a URL such as s3://bucket/path"
+        )
     if found := _MISTYPED_URL.match(text):
-        raise ConfigurationError(f"{text} is no URL: begin it with {found[1].lower()}://, or a directory with ./")
+        raise ConfigurationError(
+            f"{text} is not a valid URL: start it with {found[1].lower()}://, or with ./ for a directory"
+        )
     if "://" not in text or text.startswith("file://"):
         return Directory(Path(text.removeprefix("file://")))
     try:

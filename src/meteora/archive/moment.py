@@ -102,7 +102,7 @@ def moment_of(place: Place, wants: Wants, warn: Warn, folder: Path | None = None
                 except ArchiveDamaged as error:
                     if not usable:
                         raise
-                    warn(f"{error}; trying the base before it")
+                    warn(f"{error}; trying the previous base backup")
                     continue
                 moment.advance()
                 yield moment
@@ -146,7 +146,9 @@ class Moment:
             write_all(self._database, self._of_blocks(self._place))
         except ArchiveDamaged as error:
             last = moment_text(self.revision, self.unix_ms)
-            advice = f"The last moment before that is {last}: read or restore it by --revision {self.revision}"
+            advice = (
+                f"The last restorable point before that is {last}: read or restore it with --revision {self.revision}"
+            )
             raise ArchiveDamaged(f"{error}. {advice}") from None
 
     def _of_blocks(self, place: Place) -> Iterator[Write]:
@@ -255,7 +257,7 @@ class Moment:
         later = (each for each in self.timeline.users if not self._place.includes(each.revision, each.unix_ms))
         if file := next((each for each in later if each.version > version), None):
             warn(
-                "this restore lacks a change of users, roles or auth that was made by "
+                "this restore lacks a change to users, roles or authentication that was made no later than "
                 f"{moment_text(file.revision, file.unix_ms)}: check them before clients connect"
             )
 

@@ -105,7 +105,7 @@ class Recording:
             self._progress.lose_present()
             on_checked()
             await asyncio.to_thread(self.timeline.record_break)
-            _log.warning("the cluster may have lost archived writes: a new timeline begins", reason=str(reason))
+            _log.warning("the cluster may have lost archived writes: starting a new timeline", reason=str(reason))
         finally:
             self.is_connected = False
             self.is_over.set()
@@ -139,7 +139,7 @@ class Recording:
     async def _record_gap(self) -> None:
         """A new line begins with a gap, too. The next term records from its end, while the base is being taken."""
         if self.stored_revision:
-            _log.warning("a compaction has overtaken the archive", after=self.stored_revision)
+            _log.warning("revisions were compacted before they were archived", after=self.stored_revision)
         self._progress.lose_present()
         gap = Gap(self.stored_revision, await self._store.revision(), now_ms())
         await asyncio.to_thread(self._put, gap, b"")
@@ -250,7 +250,7 @@ class TermValidator:
     def note_beginning(self) -> None:
         """See `bases.BackupValidator`."""
         if not self._term.is_connected:
-            raise ChangeRefused("the recording was interrupted at the beginning of a backup")
+            raise ChangeRefused("archiving was interrupted at the start of a backup")
 
     def note_part(self) -> None:
         """See `bases.BackupValidator`."""
@@ -261,4 +261,4 @@ class TermValidator:
         while self._term.stored_revision < revision and not self._term.is_over.wait(0.05):
             self._check()
         if not self._earliest <= revision <= self._term.stored_revision:
-            raise ChangeRefused("the recording was interrupted before the revision of a backup")
+            raise ChangeRefused("archiving was interrupted before it reached the backup's revision")

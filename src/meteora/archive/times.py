@@ -93,8 +93,8 @@ def choose_revision(stamps: Sequence[Stamp], unix_ms: float, present_ms: float) 
         return found.pop()
     named = " or ".join(map(str, sorted({revisions[at] for at in steps} - {0})[:4]))
     raise ArchiveRefused(
-        f"a clock was wrong near revision {named}, so the archive can't place this time. Name a revision: "
-        "`meteora history --from-archive` lists them"
+        f"a clock was wrong near revision {named}, so the archive can't map this time to a revision. Specify a "
+        "revision: `meteora history --from-archive` lists them"
     )
 
 

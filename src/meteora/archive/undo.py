@@ -118,7 +118,8 @@ class ArchiveUndo:
         timeline = (await self._place_of(Target(revision))).timeline
         if revision == timeline.bases[0].revision:
             raise ArchiveRefused(
-                f"the archive lacks this moment: {timeline.folder} has no state before revision {revision}"
+                f"the archive does not contain this point in time: {timeline.folder} has no state before revision "
+                f"{revision}"
             )
         events, changed, archived = self._read_from(timeline, revision)
         with moment_of(Place(timeline, revision - 1), events.__contains__, self._warn) as moment:
@@ -258,5 +259,5 @@ def _error_of(failure: Failure) -> RequestError:
     if failure.is_unimplemented:
         return NotSupported("the node runs an earlier release, which can't undo from an archive: upgrade it")
     if failure.outcome is AttemptOutcome.UNKNOWN:
-        return OutcomeUnknown(f"the undo may have been applied ({failure.reason}): run the command again to see")
+        return OutcomeUnknown(f"the undo may have been applied ({failure.reason}): run the command again to check")
     return failure.error(f"nothing was changed: {failure.reason}")

@@ -192,7 +192,7 @@ class Upkeep:
 
     def _note_damage(self, file: File, error: ArchiveDamaged) -> None:
         self._damaged.add(file)
-        _log.error("a file of the archive can't be used", error=str(error))
+        _log.error("archive file is missing or corrupt", error=str(error))
 
 
 def _age_ms(unix_ms: int, running_ms: int, now: Claim) -> int:

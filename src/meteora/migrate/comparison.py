@@ -23,7 +23,7 @@ async def compare(source: EtcdStore, revision: int, copy: EtcdStore, copy_revisi
                 raise RequestError(f"only the copy has {named(copied.key)}")
             if compared(original) != compared(copied):
                 field = next(each for each in fields if getattr(original, each) != getattr(copied, each))
-                raise RequestError(f"{named(copied.key)} has another {field} in the copy")
+                raise RequestError(f"{named(copied.key)} has a different {field} in the copy")
             count += 1
 
 

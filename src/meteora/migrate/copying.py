@@ -109,7 +109,8 @@ class Copier:
         self.compared_keys = await compare(self._source, self.revision, self._target_store, revision, fields)
         if (latest := await self._source.revision()) > self.revision:
             self._warn(
-                f"the copy lacks revisions {self.revision + 1} to {latest}, which the source made after the stop"
+                f"the copy lacks revisions {self.revision + 1} to {latest}, which were written to the source after "
+                "copying stopped"
             )
         await self._leases.renew()
 

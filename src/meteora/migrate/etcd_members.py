@@ -54,7 +54,7 @@ async def fetch_members(client: AsyncClient, new_file: Callable[[], BinaryIO]) -
         for endpoint in given.target.endpoints:
             await visit(endpoint)
         if not found and not fetched.nodes:
-            raise NotApplied(f"no voter of etcd answers: {'; '.join(fetched.silent)}")
+            raise NotApplied(f"no etcd voter responded: {'; '.join(fetched.silent)}")
         for member in fetched.members:
             for endpoint in (urlsplit(url).netloc for url in member.clientURLs if url.startswith("http")):
                 is_needed = not member.isLearner and all(member_id != member.ID for _, member_id in found)
@@ -87,4 +87,6 @@ async def _save(calls: AsyncCalls, file: BinaryIO, *, may_retry: bool = True) ->
     if may_retry and calls.login.is_needed(part) and not file.tell():
         return await _save(calls, file, may_retry=False)
     cause = part.reason if part else "no answer"
-    raise RequestError(f"{endpoint} gives no snapshot: {cause}. With auth, --user needs the role root")
+    raise RequestError(
+        f"can't get a snapshot from {endpoint}: {cause}. With authentication enabled, --user needs the role root"
+    )

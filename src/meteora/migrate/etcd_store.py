@@ -92,7 +92,7 @@ class EtcdStore:
             warning.cancel()
         if self._is_silent:
             self._is_silent = False
-            self._warn(f"{self.name} answers again")
+            self._warn(f"{self.name} is responding again")
         return response
 
     def _note_silence(self, name: str) -> None:
@@ -105,7 +105,7 @@ class EtcdStore:
         header = (await self.ask(RANGE, rpc_pb2.RangeRequest(key=ALL, count_only=True))).header
         self.cluster_id = self.cluster_id or header.cluster_id
         if header.cluster_id != self.cluster_id:
-            raise RequestError(f"{self.name} is of cluster {header.cluster_id:x}, not {self.cluster_id:x}")
+            raise RequestError(f"{self.name} belongs to cluster {header.cluster_id:x}, not {self.cluster_id:x}")
         return header.revision
 
     async def has_auth(self) -> bool:

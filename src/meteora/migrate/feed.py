@@ -71,7 +71,7 @@ class Feed(ChangeStream):
             async with asyncio.timeout(CONNECT_SECONDS):
                 await self._open()
         except TimeoutError:
-            raise NotApplied(f"{self._source.name}: no member takes a watch within {CONNECT_SECONDS:g} s") from None
+            raise NotApplied(f"{self._source.name}: no member accepted a watch within {CONNECT_SECONDS:g} s") from None
 
     def close(self) -> None:
         """End the watch. The next one reads an incomplete revision again."""
@@ -111,7 +111,7 @@ class Feed(ChangeStream):
                 self._behind_since = None
         self._behind_since = self._behind_since or now
         if self._has_stalled and now - self._behind_since > REQUEST_TIMEOUT_SECONDS:
-            raise NotApplied(f"the source does not send revision {self._revision + 1}")
+            raise NotApplied(f"the source did not send revision {self._revision + 1}")
         if not self._has_stalled and now - self._behind_since > ATTEMPT_SECONDS:
             self._behind_since, self._has_stalled = now, True
             self.close()

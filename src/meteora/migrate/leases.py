@@ -123,7 +123,7 @@ class CopiedLeases:
         except ChangeRefused:
             # The lease exists: an earlier attempt was answered too late, or the store had it before.
             if await ttl_at(self._target, lease) != ttl_seconds:
-                raise ChangeRefused(f"the target has lease {lease:x} with another time to live: revoke it") from None
+                raise ChangeRefused(f"the target has lease {lease:x} with a different TTL: revoke it") from None
             renew_at = 0.0
         self._leases[lease] = _Lease(ttl_seconds, renew_at)
 
@@ -135,7 +135,7 @@ class CopiedLeases:
         if await ttl_at(self._source, lease) in (0, self._leases[lease].ttl_seconds):
             return
         if await self.keys(lease):
-            raise RequestError(f"the source has granted lease {lease:x} again, with another time to live")
+            raise RequestError(f"the source has granted lease {lease:x} again, with a different TTL")
         await self.revoke(lease)
         await self._grant(lease)
 
@@ -146,5 +146,5 @@ class CopiedLeases:
             # The copier has revoked it.
             return
         if not response.TTL:
-            raise LeaseLost(f"lease {lease:x} has ended in the copy and not at the source", lease)
+            raise LeaseLost(f"lease {lease:x} has expired in the copy but not at the source", lease)
         known.renew_at = monotonic() + response.TTL / RENEWALS

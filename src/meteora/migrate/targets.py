@@ -118,7 +118,7 @@ class EtcdTarget(CopyTarget):
         """Raise `ChangeRefused` if there are keys: the copy would mix with them."""
         found = await self._store.ask(RANGE, rpc_pb2.RangeRequest(key=ALL, range_end=ALL, count_only=True))
         if found.count:
-            raise ChangeRefused(f"the etcd has {found.count} keys: delete them first, or take a new etcd")
+            raise ChangeRefused(f"the target etcd has {found.count} keys: delete them first, or use a new etcd")
 
     async def take_keys(self, revision: int, keys: Sequence[kv_pb2.KeyValue]) -> None:  # noqa: ARG002
         """Put the keys without leases, several transactions at a time."""

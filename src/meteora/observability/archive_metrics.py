@@ -13,13 +13,11 @@ from meteora.observability.metrics import Exposition, Kind, Metric, Sample
 LAG: Final = Metric(
     "meteora_archive_lag_seconds",
     Kind.GAUGE,
-    "Seconds of the latest writes that the archive may lack, or can't restore for lack of a base.",
+    "Seconds of recent writes that may be missing from the archive, or not restorable for lack of a base backup.",
 )
-WRITER: Final = Metric(
-    "meteora_archive_writer", Kind.GAUGE, "1 if this archiver writes the archive, 0 if it stands by."
-)
+WRITER: Final = Metric("meteora_archive_writer", Kind.GAUGE, "1 if this archiver is the writer, else 0.")
 FAILURES: Final = Metric(
-    "meteora_archive_failures_total", Kind.COUNTER, "Errors of the cluster or the location after which it tried again."
+    "meteora_archive_failures_total", Kind.COUNTER, "Cluster or storage errors after which the archiver retried."
 )
 
 ARCHIVE_METRICS: Final = (LAG, WRITER, FAILURES)

@@ -65,9 +65,9 @@ def _metric(metric: Metric) -> Metric:
 # The node's place in its cluster
 BUILD_INFO: Final = _gauge("build_info", "1, with the versions as labels.", "version", "python")
 HAS_LEADER: Final = _gauge("server_has_leader", "1 if this node knows a leader, else 0.")
-IS_LEADER: Final = _gauge("server_is_leader", "1 if this node leads, else 0.")
+IS_LEADER: Final = _gauge("server_is_leader", "1 if this node is the leader, else 0.")
 IS_LEARNER: Final = _gauge("server_is_learner", "1 if this node is a learner, else 0.")
-LEADER_CHANGES: Final = _counter("server_leader_changes_seen_total", "Changes of the leader since this node started.")
+LEADER_CHANGES: Final = _counter("server_leader_changes_seen_total", "Leader changes since this node started.")
 MEMBERS: Final = _gauge("cluster_members", "Members of the cluster, by role: voter or learner.", "role")
 DIFFERING: Final = _gauge("cluster_differing_members", "Members whose state differs from this node's.")
 TERM: Final = _gauge("raft_term", "Term of this node.")
@@ -77,23 +77,25 @@ LAST_INDEX: Final = _gauge("raft_last_index", "Newest entry in this node's log."
 FIRST_INDEX: Final = _gauge("raft_first_index", "Oldest entry in this node's log.")
 
 # Writes and reads
-PROPOSALS_PENDING: Final = _gauge("server_proposals_pending", "Writes of this node's clients without an answer.")
+PROPOSALS_PENDING: Final = _gauge("server_proposals_pending", "Pending writes from this node's clients.")
 PROPOSALS_COMMITTED: Final = _counter(
-    "server_proposals_committed_total", "Writes of all nodes' clients that this node has applied."
+    "server_proposals_committed_total", "Client writes applied by this node, whichever node received them."
 )
 PROPOSALS_FAILED: Final = _counter(
-    "server_proposals_failed_total", "Writes of this node's clients that were rejected or timed out."
+    "server_proposals_failed_total", "Writes from this node's clients that were rejected or timed out."
 )
-READS_PENDING: Final = _gauge("server_reads_pending", "Reads of this node's clients without an answer.")
+READS_PENDING: Final = _gauge("server_reads_pending", "Pending reads from this node's clients.")
 READ_ROUNDS: Final = _counter(
-    "server_read_index_rounds_total", "Rounds to the leader that confirmed this node's linearizable reads."
+    "server_read_index_rounds_total", "ReadIndex rounds that confirmed this node's linearizable reads."
 )
-WATCHES: Final = _gauge("server_watches", "Watches of this node's clients.")
+WATCHES: Final = _gauge("server_watches", "Open watches on this node.")
 WATCHES_BEHIND: Final = _gauge(
     "server_watches_behind",
-    "Watches that read changes from the disk, because they are slow or began in the past.",
+    "Watches that read changes from disk, because they are slow or started at a past revision.",
 )
-WATCHES_QUEUED_BYTES: Final = _gauge("server_watches_queued_bytes", "Events in memory that wait for their clients.")
+WATCHES_QUEUED_BYTES: Final = _gauge(
+    "server_watches_queued_bytes", "Bytes of watch events queued in memory for clients."
+)
 REQUESTS: Final = _counter(
     "server_requests_total",
     "Requests by gRPC code.",
@@ -103,7 +105,7 @@ REQUESTS: Final = _counter(
 )
 REQUEST_SECONDS: Final = _histogram(
     "server_request_duration_seconds",
-    "Time that requests took. Under load, one in 16 is measured.",
+    "Request latency. Under load, one in 16 is sampled.",
     "port",
     "method",
 )
@@ -111,37 +113,36 @@ REQUEST_SECONDS: Final = _histogram(
 # Disk
 WAL_FSYNC_SECONDS: Final = _histogram(
     "disk_wal_fsync_duration_seconds",
-    "Time that writes to the log took, fsync included.",
+    "Latency of log writes, including fsync.",
 )
-APPLY_SECONDS: Final = _histogram(
-    "server_apply_duration_seconds", "Time that batches of committed entries took to apply."
-)
+APPLY_SECONDS: Final = _histogram("server_apply_duration_seconds", "Time to apply a batch of committed entries.")
 SLOW_APPLIES: Final = _counter("server_slow_apply_total", "Batches that took longer than 0.1 s to apply.")
-UNFLUSHED_BYTES: Final = _gauge("disk_unflushed_bytes", "Log that this node would apply again after a crash.")
+UNFLUSHED_BYTES: Final = _gauge("disk_unflushed_bytes", "Bytes of log that this node would replay after a crash.")
 BACKGROUND_ERRORS: Final = _counter(
     "disk_background_errors_total",
-    "Flushes and compactions that RocksDB could not finish. Its file LOG has the cause.",
+    "Failed RocksDB flushes and compactions. RocksDB's LOG file has the cause.",
     "database",
 )
 KEYS_ESTIMATE: Final = _gauge("kv_keys_estimate", "RocksDB's estimate of the number of keys.")
 LIVE_BYTES_ESTIMATE: Final = _gauge("kv_live_bytes_estimate", "RocksDB's estimate of the size of the data.")
 STORED_BYTES: Final = _gauge(
-    "kv_stored_bytes", "Space that the data takes on this node's disk. Deleted data counts until RocksDB compacts it."
+    "kv_stored_bytes", "Disk space used by this node's data. Deleted data counts until RocksDB compacts it."
 )
-HISTORY_BYTES: Final = _gauge("kv_history_bytes", "Size of the history of keys, before compression.")
+HISTORY_BYTES: Final = _gauge("kv_history_bytes", "Size of the key history, before compression.")
 HISTORY_SECONDS: Final = _gauge(
     "kv_history_seconds",
-    "History that this node keeps as the leader: --history, or less for lack of space. Without a duration: its age.",
+    "History that this node retains as the leader: --history, or less if space is short. If no duration is set, the "
+    "age of the history.",
 )
 QUOTA_BYTES: Final = _gauge("server_quota_backend_bytes", "Quota for the stored bytes (--quota-bytes); 0: none.")
 FREE_BYTES: Final = _gauge("disk_free_bytes", "Free space on this node's disk, if the node measures it.")
-MIN_FREE_BYTES: Final = _gauge("disk_min_free_bytes", "Space that must stay free there (--min-free-bytes).")
+MIN_FREE_BYTES: Final = _gauge("disk_min_free_bytes", "Disk space that must stay free (--min-free-bytes).")
 ALARM: Final = _gauge(
     "server_alarm", "1 if puts are refused because that voter is short of disk space, else 0.", "member", "kind"
 )
 ROCKSDB: Final = _gauge(
     "rocksdb_property",
-    "RocksDB's properties of the state, by their names without rocksdb.",
+    "RocksDB properties of the state database, named without the rocksdb. prefix.",
     "database",
     "name",
 )
@@ -159,20 +160,20 @@ PEER_ROUND_TRIP: Final = _gauge(
 )
 PEER_MATCH_INDEX: Final = _gauge(
     "raft_peer_match_index",
-    "Last log entry that the peer is known to have. Only the leader has it.",
+    "Last log entry that the peer is known to have. Reported only by the leader.",
     "peer",
 )
 PEER_LAG: Final = _gauge(
     "raft_peer_lag_entries",
-    "Log entries that the peer lacks. Only the leader has it.",
+    "Log entries that the peer lacks. Reported only by the leader.",
     "peer",
 )
 PEER_ACTIVE: Final = _gauge(
     "raft_peer_active",
-    "1 if the peer answered the leader within the last two election timeouts, else 0. Only the leader has it.",
+    "1 if the peer responded within the last two election timeouts, else 0. Reported only by the leader.",
     "peer",
 )
-SNAPSHOTS_CREATED: Final = _counter("snapshots_created_total", "Snapshots that this node has made for others.")
+SNAPSHOTS_CREATED: Final = _counter("snapshots_created_total", "Snapshots that this node has created for peers.")
 SNAPSHOTS_SENT: Final = _counter("snapshots_sent_total", "Snapshots that this node has sent completely.")
 SNAPSHOTS_FAILED: Final = _counter("snapshots_send_failures_total", "Snapshots that this node could not send.")
 SNAPSHOTS_INSTALLED: Final = _counter("snapshots_installed_total", "Snapshots that this node has installed.")
@@ -181,11 +182,11 @@ BACKUP_SENT_AT: Final = _gauge(
 )
 
 # HTTP
-HTTP_CONNECTIONS: Final = _gauge("http_connections", "Open connections on the KV port, by version of HTTP.", "version")
+HTTP_CONNECTIONS: Final = _gauge("http_connections", "Open connections on the KV port, by HTTP version.", "version")
 
 HTTP_HELD_BYTES: Final = _gauge(
     "http_held_bytes",
-    "Memory for incomplete requests and unread answers.",
+    "Memory held for incomplete requests and unread responses.",
     "port",
 )
 HTTP_REQUESTS_UNDER_WAY: Final = _gauge("http_requests_under_way", "HTTP/2 requests in progress.", "port")
@@ -227,8 +228,8 @@ AUTH_LOGINS: Final = _counter(
 )
 AUTH_REFUSED: Final = _counter(
     "auth_refused_requests_total",
-    "Rejected requests and operations by reason: unauthenticated (no valid token, as before each login); "
-    "denied (no role permits).",
+    "Rejected requests and operations by reason: unauthenticated (no valid token, which is normal before a login); "
+    "denied (no role has the permission).",
     "reason",
 )
 

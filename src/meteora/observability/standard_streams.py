@@ -221,7 +221,7 @@ def _reopen_unblocked(descriptor: int) -> None:
 
 
 def _log_loss(lines: int) -> None:
-    _log.error("log lines were lost: standard error took no more", lines=lines)
+    _log.error("log lines were lost: standard error was not writable", lines=lines)
 
 
 def _finish(output: UnblockedOutput, original: Any) -> None:

@@ -37,6 +37,6 @@ def downgrade(root: Path) -> bool:
     if identity is None or not has_log(root / "raft"):
         raise DataDirectoryError(f"{root} is not the data directory of a node: there is no log to convert")
     raise DataDirectoryError(
-        f"{root} has feature level {identity.level}, which release 0.2.0 does not know: a level never falls. Each "
-        "release that has this level starts on the directory as it is"
+        f"{root} has feature level {identity.level}, which release 0.2.0 does not support, and the level can't be "
+        "lowered. Any release that supports this level can use the directory without conversion"
     )

@@ -53,7 +53,9 @@ def scratch_directory() -> Iterator[Path]:
             yield Path(folder)
     except (OSError, DiskFull, DiskFailure) as error:
         why = "it is full" if is_full(error) else error
-        raise DiskFailure(f"the temporary directory can't take the keys: {why}. Name another one by TMPDIR") from error
+        raise DiskFailure(
+            f"can't write the keys to the temporary directory: {why}. Set TMPDIR to another directory"
+        ) from error
 
 
 def _values_in_backup(
@@ -71,7 +73,7 @@ def _values_in_backup(
 def ensure_known_level(database: Rocks, header: Header) -> None:
     """Raise `BackupDamaged` if the records of a backup are of a feature level that this release does not know."""
     if (database.get(LEVEL_KEY) or b"") > encode_level(SUPPORTED_LEVEL):
-        raise BackupDamaged(f"it is of a newer release: use {header.release}, or a later one")
+        raise BackupDamaged(f"it was written by a newer release: use {header.release}, or a later one")
 
 
 def _is_needed(record_key: bytes, prefix: bytes, *, has_history: bool) -> bool:

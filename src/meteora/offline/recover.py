@@ -146,8 +146,8 @@ class NewCluster:
         member = self._end.by_id.get(node_id) or now.by_id.get(node_id)
         if member is None or not (identity.recovering or member.instance_id in (0, instance_id)):
             raise DataDirectoryError(
-                f"{root} is of a node that has not come far enough to know that it is a member: it has nothing to "
-                "begin a cluster with; try another one's"
+                f"{root} belongs to a node that never caught up to the entry that made it a member, so it can't form "
+                "a new cluster: use another member"
             )
         if now.by_id.keys() == {node_id} and not (identity.recovering or identity.claimed):
             raise DataDirectoryError(f"node {node_id} is the only member of its cluster: just start it")
@@ -196,11 +196,13 @@ def _usable(root: Path, identity: Identity | None) -> Identity:
     if identity is None or not identity.cluster_id:
         if has_etcd_data(root):
             raise DataDirectoryError(
-                f"{root} has data of etcd that was not swapped: keep it. If a member was swapped, recover that one. "
-                f"Otherwise restore a snapshot, or a copy of {DATABASE} by `etcdutl snapshot restore "
+                f"{root} contains etcd data that was not migrated: keep it. If another member was migrated, recover "
+                f"that one. Otherwise restore a snapshot, or a copy of {DATABASE} with `etcdutl snapshot restore "
                 "--skip-hash-check`; that file can lack the last writes"
             )
-        raise DataDirectoryError(f"{root} is not the data directory of a member of a cluster: there is nothing to save")
+        raise DataDirectoryError(
+            f"{root} is not the data directory of a member of a cluster: there is nothing to recover"
+        )
     if identity.removed:
         raise _removed(root, identity)
     refuse_lost_log(store_of(root))
@@ -209,6 +211,6 @@ def _usable(root: Path, identity: Identity | None) -> Identity:
 
 def _removed(root: Path, identity: Identity) -> DataDirectoryError:
     return DataDirectoryError(
-        f"{root} is of node {identity.node_id}, which was removed from its cluster: the others went on without it. "
+        f"{root} belongs to node {identity.node_id}, which was removed from its cluster and lacks all later writes. "
         f"{SALVAGE_ADVICE}"
     )

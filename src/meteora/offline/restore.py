@@ -243,7 +243,7 @@ def _ensure_empty(root: Path) -> None:
     if names := sorted(each.name for each in contents(root)):
         listed = textwrap.shorten(", ".join(names), 100)
         raise DataDirectoryError(
-            f"{root} is not empty: it has {listed}. Stop its node and move that away, or choose another "
+            f"{root} is not empty: it has {listed}. Stop its node and move the contents away, or choose another "
             "directory with -d"
         )
 
@@ -371,7 +371,7 @@ def _read(reader: BackupReader, noticed: dict[bytes, bytes]) -> Read:
     except (Corruption, RecursionError) as error:
         raise BackupDamaged(f"its users, membership or position can't be read: {without_advice(error)}") from error
     if position != (summary.index, summary.term):
-        raise BackupDamaged(f"it says that it is of entry {summary.index}, and holds the state at {position[0]}")
+        raise BackupDamaged(f"its summary specifies entry {summary.index}, but its state is at entry {position[0]}")
     return Read(reader.header, summary, members, is_auth_enabled)
 
 

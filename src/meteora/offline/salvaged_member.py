@@ -56,12 +56,12 @@ def _read(name: Path, root: Path, warn: Tell) -> StoppedMember:
     (applied_index, applied_term), stored = state.position, Members.decode(state.membership)
     if applied_index and not stored.has_instance(identity.node_id, identity.instance_id):
         raise DataDirectoryError(
-            f"{state_path}: this state is of another cluster, or older than this member: take another member"
+            f"{state_path}: this state belongs to another cluster, or is older than this member: use another member"
         )
     check_raft_log(root / "raft", warn)
     log = salvage_log(root / "raft", applied_index, applied_term)
     if not log.last_index:
-        raise DataDirectoryError(f"{root} has no data in its state, and no log to rebuild it: take another member")
+        raise DataDirectoryError(f"{root} has no data in its state, and no log to rebuild it: use another member")
     for caveat in _caveats(root, identity, log):
         warn(f"{root}: {caveat}")
     members = members_after(log.entries_after(applied_index), stored)
@@ -72,7 +72,7 @@ def _state_path(root: Path) -> Path:
     """Return the newest state that the log names, or else the oldest: a newer one may be half installed."""
     states = sorted((each.name for each in databases(root) if each.name != "raft"), key=lambda each: (len(each), each))
     if not states:
-        raise DataDirectoryError(f"{root} has no state, kv/: take another member, or a backup")
+        raise DataDirectoryError(f"{root} has no state (kv/): use another member, or a backup")
     named = named_states(root / "raft")
     return root / next((each for each in reversed(states) if each in named), states[0])
 

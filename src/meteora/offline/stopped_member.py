@@ -91,9 +91,9 @@ def stopped_member(name: Path) -> Iterator[StoppedMember]:
             applied_index, applied_term = decode_position(state_path, database.get(APPLIED_KEY))
         with closing(StoppedLog(root / "raft")) as log:
             if not (log.last_index or applied_index):
-                raise DataDirectoryError(f"{root} is of a node that has received no data: take another member")
+                raise DataDirectoryError(f"{root} belongs to a node that has received no data: use another member")
             if is_foreign(stored, applied_index, log.first_index, log.entries(), identity, root=root, vote=log.vote):
-                raise DataDirectoryError(f"{state_path}: {FOREIGN}: take another member")
+                raise DataDirectoryError(f"{state_path}: {FOREIGN}: use another member")
             members = members_after(log.entries_after(applied_index), stored)
             if applied_index >= log.first_index and next(log.entries_after(applied_index - 1)).term != applied_term:
                 raise DataDirectoryError(f"{root}: state and log differ at entry {applied_index}. {SALVAGE_ADVICE}")
@@ -102,7 +102,7 @@ def stopped_member(name: Path) -> Iterator[StoppedMember]:
 
 def refuse_state(damage: str) -> NoReturn:
     """Raise `DataDirectoryError` for a state that can't be read."""
-    raise DataDirectoryError(f"the state is damaged or unreadable, so take another member, or a backup: {damage}")
+    raise DataDirectoryError(f"the state is corrupt or unreadable, so use another member, or a backup: {damage}")
 
 
 def _is_majority(identities: Collection[Identity], members: Members) -> bool:
@@ -120,17 +120,17 @@ def member_identity(root: Path) -> Identity:
     if identity.recovering:
         raise DataDirectoryError(f"the recovery of {root} was interrupted: run meteora recover again")
     if identity.diverged:
-        raise DataDirectoryError(f"{root} can't stand for its cluster, so take another member: {identity.diverged}")
+        raise DataDirectoryError(f"{root} may not match its cluster's data, so use another member: {identity.diverged}")
     return identity
 
 
 def _refuse_outdated(root: Path, identity: Identity) -> None:
     if cause := identity.claimed or ("it was removed from its cluster" * identity.removed):
         raise DataDirectoryError(
-            f"{root} can't stand for its cluster, so take another member: {cause}. {SALVAGE_ADVICE}"
+            f"{root} may not match its cluster's data, so use another member: {cause}. {SALVAGE_ADVICE}"
         )
     if is_database(root / "raft") and not has_segments(root / "raft"):
-        raise DataDirectoryError(f"{root} has no log of this release: start the node once, or take a backup")
+        raise DataDirectoryError(f"{root} has a log in an earlier format: start the node once, or use a backup")
     refuse_lost_log(root)
 
 
@@ -138,7 +138,7 @@ def refuse_lost_log(store: Path) -> None:
     """Raise `DataDirectoryError` if a member's store has no log."""
     if not has_log(store / "raft"):
         raise DataDirectoryError(
-            f"{store} is of a member, but its log, raft/, is gone: take another member. {SALVAGE_ADVICE}"
+            f"{store} belongs to a member, but its log (raft/) is missing: use another member. {SALVAGE_ADVICE}"
         )
 
 
@@ -148,7 +148,7 @@ def refuse_aside(name: Path) -> None:
         aside = name if is_aside(name) else last_aside(store_of(name))
     if aside is not None:
         raise DataDirectoryError(
-            f"{aside} is the state of a former member, which was set aside: take another member. {SALVAGE_ADVICE}"
+            f"{aside} is the state of a former member, which was set aside: use another member. {SALVAGE_ADVICE}"
         )
 
 
@@ -157,7 +157,8 @@ def refuse_member_folder(name: Path) -> None:
     with directory_errors(name):
         if not (store_of(name) / LOCK).exists() and (name / "store" / "identity").exists():
             raise DataDirectoryError(
-                f"{name} is only the member/ of a data directory: name that directory, or give -d {name / 'store'}"
+                f"{name} is only the member/ folder of a data directory: specify that directory, or use -d "
+                f"{name / 'store'}"
             )
 
 

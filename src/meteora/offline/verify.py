@@ -50,7 +50,7 @@ def verify(name: Path, tell: Tell) -> Verified:
         root = lock.path
         if not _has_begun(root, note):
             if has_etcd_data(lock.root):
-                raise DataDirectoryError(f"{name} has data of etcd that was not swapped, so nothing was checked")
+                raise DataDirectoryError(f"{name} contains etcd data that was not migrated, so nothing was checked")
             return Verified(0, 0, 0, len(damages))
         log = check_raft_log(root / "raft", note)
         state_path = root / (log.state_directory or _FIRST_STATE)
@@ -73,7 +73,7 @@ def _has_begun(root: Path, tell: Tell) -> bool:
     if identity is None and not any((root / name).exists() for name in ("raft", _FIRST_STATE)):
         return False
     if identity is None:
-        tell(f"{root}: there is state, but no identity that says whose it is")
+        tell(f"{root}: there is state, but no identity file")
     elif identity.diverged:
         tell(f"{root}: {identity.diverged}")
     return identity is None or identity.cluster_id != 0
@@ -96,7 +96,7 @@ def _check_fit(path: Path, log: FoundLog, state: FoundState, tell: Tell) -> None
     elif index < log.state.base.index:
         tell(f"{path}: entry {index} was applied last, but the log begins after {log.state.base.index}")
     elif (expected := log.term(index)) not in (None, term) and index:
-        tell(f"{path}: the entry that was applied last is {index}@{term}, and {index}@{expected} in the log")
+        tell(f"{path}: the last applied entry is {index}@{term}, but the log has {index}@{expected}")
 
 
 def _is_foreign(root: Path, state: FoundState) -> bool:

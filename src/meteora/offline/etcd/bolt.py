@@ -77,7 +77,7 @@ class Bolt:
         if found is None:
             return None
         if len(found.value) < _BUCKET.size:
-            raise damaged(found.offset, "a bucket is cut off")
+            raise damaged(found.offset, "a bucket is truncated")
         (root,) = _BUCKET.unpack_from(found.value)
         inline = found.offset + _BUCKET.size, found.offset + len(found.value)
         return self._walk(*(self._extent(root) if root else inline))
@@ -99,20 +99,20 @@ class Bolt:
         if data.startswith(MAGIC.to_bytes(4, "big")):
             raise BackupDamaged("a big-endian machine wrote it: copy that etcd with meteora import --from-etcd")
         if magic != MAGIC and not offset:
-            raise BackupDamaged("it begins neither as a backup of Meteora does, nor as a snapshot of etcd")
+            raise BackupDamaged("it is neither a Meteora backup nor an etcd snapshot")
         # bbolt would go on with the other page, and silently lose the last transaction.
         if (magic, version, checksum) != (MAGIC, VERSION, fnv(data[:-8])) or page_bytes < PAGE.size + _META.size:
-            raise damaged(offset, "the header of its database is wrong")
+            raise damaged(offset, "its database header is invalid")
         return _Meta(transaction, page_bytes, pages, root)
 
     def _extent(self, page: int) -> tuple[int, int]:
         """Return where a page begins, and where its last further page ends."""
         _, page_bytes, pages, _ = self._meta
         if not 2 <= page < pages:
-            raise BackupDamaged(f"it is damaged: it refers to page {page} of {pages}")
+            raise BackupDamaged(f"it is corrupt: it refers to page {page} of {pages}")
         number, _, _, further = PAGE.unpack(self.read(page * page_bytes, PAGE.size))
         if number != page or page + further >= pages:
-            raise damaged(page * page_bytes, f"page {page} has a wrong header")
+            raise damaged(page * page_bytes, f"page {page} has an invalid header")
         return page * page_bytes, (page + 1 + further) * page_bytes
 
     def _walk(self, begin: int, end: int) -> Iterator[Item]:
@@ -128,7 +128,7 @@ class Bolt:
             left_bytes -= end - begin
             self.walked_bytes += end - begin
             if left_bytes < 0 or len(path) > MAX_DEPTH:
-                raise damaged(begin, "its pages form no tree")
+                raise damaged(begin, "its pages do not form a tree")
             kind, elements = self._elements(begin, end)
             if kind == BRANCH:
                 path.append(self._extent(page) for (page,) in _BRANCH_ELEMENT.iter_unpack(elements))
@@ -154,10 +154,10 @@ class Bolt:
         for distance, key_bytes, value_bytes in _LEAF_ELEMENT.iter_unpack(elements):
             size_bytes = key_bytes + value_bytes
             if element + distance != offset or offset + size_bytes > end:
-                raise damaged(element, "an item is not in its place")
+                raise damaged(element, "an item has an invalid offset or length")
             if size_bytes > MAX_ITEM_BYTES:
                 raise BackupDamaged(
-                    f"it has a value of {value_bytes} bytes, and a node takes {HIGHEST_MAX_REQUEST_BYTES} at most: "
+                    f"it has a value of {value_bytes} bytes, and a node accepts at most {HIGHEST_MAX_REQUEST_BYTES}: "
                     "delete that key in etcd, compact, and save a new snapshot"
                 )
             data = self.read(offset, size_bytes)
@@ -168,7 +168,7 @@ class Bolt:
 
 def damaged(offset: int, what: str) -> BackupDamaged:
     """Return the error for damage at a place in the file."""
-    return BackupDamaged(f"it is damaged at byte {offset}: {what}")
+    return BackupDamaged(f"it is corrupt at byte {offset}: {what}")
 
 
 def fnv(data: bytes) -> int:

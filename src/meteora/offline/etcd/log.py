@@ -97,7 +97,7 @@ def read_log(directory: Path, since_index: int, applied_index: int) -> Log:
                 for frame in _frames(file):
                     _take(log, frame, applied_index)
         except (BackupDamaged, DecodeError) as error:
-            raise BackupDamaged(f"{path} is damaged: {error}") from error
+            raise BackupDamaged(f"{path} is corrupt: {error}") from error
     if not (log.cluster_id and log.member_id) or log.last_index < max(applied_index, log.commit_index):
         raise BackupDamaged(f"the log in {directory} ends at entry {log.last_index}, before a committed one")
     return log
@@ -128,7 +128,7 @@ def _frames(file: BinaryIO) -> Iterator[_Frame]:
         offset += _FRAME_BYTES
         record_bytes, padding_bytes = length % 2**56, length >> 56 & 7 if length >> 63 else 0
         if offset + record_bytes + padding_bytes > size_bytes:
-            raise BackupDamaged(f"the record at byte {offset} ends after the file")
+            raise BackupDamaged(f"the record at byte {offset} extends past the end of the file")
         record = Record.FromString(file.read(record_bytes))
         if any(file.read(padding_bytes)):
             raise BackupDamaged(f"the record at byte {offset} has a wrong length")

@@ -38,7 +38,7 @@ class EtcdMembers:
     @classmethod
     def of_database(cls, bolt: Bolt, applied_index: int) -> "EtcdMembers":
         """Return the members in the bucket."""
-        with _reading("the bucket members"):
+        with _reading("the members bucket"):
             by_id = {_id(item.key): _member(json.loads(item.value)) for item in bolt.bucket(b"members") or ()}
             return cls(applied_index, by_id, [_id(item.key) for item in bolt.bucket(b"members_removed") or ()])
 
@@ -69,7 +69,7 @@ class EtcdMembers:
             if self.by_id.pop(member_id, None):
                 self._removed.add(member_id)
             return
-        with _reading("a change of the members"):
+        with _reading("a membership change"):
             fields = json.loads(change.context)
             is_promotion = fields.get("isPromote")
             member = None if is_promotion else _member(fields)
@@ -102,12 +102,12 @@ def _children(node: Any, *path: str) -> Any:
 def _id(text: str | bytes) -> int:
     member_id = int(text, 16)
     if not 0 < member_id < 2**64:
-        raise ValueError(f"{text[:50]!r} is no id")
+        raise ValueError(f"{text[:50]!r} is not a valid member id")
     return member_id
 
 
 def _member(fields: Any) -> EtcdMember:
     name, urls = fields.get("name", ""), tuple(fields["peerURLs"])
     if not urls or not all(isinstance(each, str) and each.isprintable() for each in (name, *urls)):
-        raise ValueError("a member has a wrong name or URL")
+        raise ValueError("a member has an invalid name or URL")
     return EtcdMember(name, urls, fields.get("isLearner") is True)

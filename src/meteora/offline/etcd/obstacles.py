@@ -33,7 +33,7 @@ class Obstacles:
         for name, user in self._snapshot.users():
             if len(name) > MAX_NAME_CHARACTERS and user.password_hash:
                 yield (
-                    f"the user that begins with {name[:50]!r} could not log in, because a name has at most "
+                    f"the user whose name begins with {name[:50]!r} could not log in, because names are limited to "
                     f"{MAX_NAME_CHARACTERS} characters: replace that user in etcd"
                 )
 
@@ -41,6 +41,6 @@ class Obstacles:
 def long_key_obstacle(key: bytes) -> str:
     """Return the obstacle of a key that is too long."""
     return (
-        f"the key that begins with {key[:50]!r} has {len(key)} bytes, and a node takes {MAX_KEY_BYTES} at most: delete "
-        "it in etcd"
+        f"the key that begins with {key[:50]!r} has {len(key)} bytes, and a node accepts at most {MAX_KEY_BYTES}: "
+        "delete it in etcd"
     )

@@ -74,7 +74,9 @@ class Origin:
             """The index and the term of the entry that was applied last."""
             Members.decode(found.get(MEMBERSHIP_KEY, b""))
         except ReleaseTooOld:
-            raise BackupDamaged(f"it is of a newer release: use {self.header.release}, or a later one") from None
+            raise BackupDamaged(
+                f"it was written by a newer release: use {self.header.release}, or a later one"
+            ) from None
         except (Corruption, ValueError, TypeError, KeyError, RecursionError) as error:
             raise BackupDamaged(f"its bucket {BUCKET.decode()} can't be read: {without_advice(error)}") from error
 

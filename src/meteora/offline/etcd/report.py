@@ -103,6 +103,6 @@ def listed(members: EtcdMembers, stored: EtcdMembers) -> Iterator[swap_pb2.Membe
         try:
             address = str(parse_url(member.peer_urls[0]).address)
         except ConfigurationError as error:
-            raise BackupDamaged(f"member {member_id:x}: {error}; change it by etcdctl member update") from error
+            raise BackupDamaged(f"member {member_id:x}: {error}; change it with etcdctl member update") from error
         name = stored.by_id.get(member_id, member).name or member.name
         yield swap_pb2.Member(id=member_id, name=name, address=address, is_learner=member.is_learner)

@@ -61,15 +61,15 @@ def check_hash(bolt: Bolt, tell: Callable[[int], object]) -> None:
     """Raise `BackupDamaged` unless the file ends with its hash. Call `tell` with the bytes that were read."""
     if bolt.size_bytes % SEALED_BYTES != DIGEST_BYTES:
         raise BackupDamaged(
-            "it does not end with the hash that etcdctl snapshot save adds. If it is the file member/snap/db of an "
-            "etcd that was stopped cleanly, give --skip-hash-check"
+            "it does not end with the hash that etcdctl snapshot save adds. If it is the member/snap/db file of a "
+            "cleanly stopped etcd, use --skip-hash-check"
         )
     digest, end = hashlib.sha256(), bolt.size_bytes - DIGEST_BYTES
     for offset in range(0, end, _HASHED_BYTES):
         digest.update(bolt.read(offset, min(_HASHED_BYTES, end - offset)))
         tell(offset)
     if digest.digest() != bolt.read(end, DIGEST_BYTES):
-        raise BackupDamaged("its hash does not match: it is damaged")
+        raise BackupDamaged("its hash does not match: it is corrupt")
 
 
 class Snapshot:
@@ -99,7 +99,7 @@ class Snapshot:
             pair, is_deletion = _decoded(KeyValue, item), len(item.key) > PUT_KEY_BYTES
             is_put = pair.version >= 1 and 1 <= pair.create_revision <= pair.mod_revision == revision
             if not pair.key or not (is_deletion or is_put):
-                raise damaged(item.offset, f"no etcd has {pair.key[:50]!r} like that at revision {revision}")
+                raise damaged(item.offset, f"the record for key {pair.key[:50]!r} at revision {revision} is invalid")
             yield KeyChange(pair, is_deletion, item)
 
     def value_at(self, offset: int, size_bytes: int) -> bytes:
@@ -111,7 +111,7 @@ class Snapshot:
         for item in self._bucket(b"lease"):
             lease = _decoded(lease_pb2.Lease, item)
             if not lease.ID or item.key != lease.ID.to_bytes(8, signed=True) or not 1 <= lease.TTL <= MAX_TTL_SECONDS:
-                raise damaged(item.offset, "a lease has a wrong id or time to live")
+                raise damaged(item.offset, "a lease has an invalid id or TTL")
             yield lease.ID, lease.TTL
 
     def alarms(self) -> Iterator[rpc_pb2.AlarmMember]:
@@ -127,7 +127,7 @@ class Snapshot:
                 is_enabled = value == b"\x01"
             elif key != b"authRevision":
                 # Damage here must not open the store to everybody.
-                raise damaged(offset, "it does not say whether auth is enabled")
+                raise damaged(offset, "its authentication setting is invalid")
         return is_enabled
 
     def users(self) -> Iterator[tuple[str, User]]:
@@ -148,7 +148,7 @@ class Snapshot:
     def _bucket(self, name: bytes) -> Iterator[Item]:
         items = self._bolt.bucket(name)
         if items is None:
-            raise BackupDamaged(f"it has no bucket {name.decode()}: it is damaged, or another program's database")
+            raise BackupDamaged(f"it has no bucket {name.decode()}: it is corrupt, or another program's database")
         return items
 
 
@@ -157,14 +157,14 @@ def _check_version(text: bytes) -> None:
     if found and (int(found[1]), int(found[2])) > NEWEST_VERSION:
         newest = ".".join(map(str, NEWEST_VERSION))
         raise BackupDamaged(
-            f"etcd {found[0].decode()} wrote it, and this release knows the format up to {newest}: copy that etcd with "
-            "meteora import --from-etcd"
+            f"etcd {found[0].decode()} wrote it, and this release supports formats up to {newest}: copy that etcd "
+            "with meteora import --from-etcd"
         )
 
 
 def _revision(data: bytes, offset: int) -> int:
     if not _CHANGE_KEY.fullmatch(data):
-        raise damaged(offset, f"{data[:50].hex()} is no revision")
+        raise damaged(offset, f"{data[:50].hex()} is not a valid revision")
     revision: int = _REVISION.unpack_from(data)[0]
     return revision
 
@@ -178,7 +178,7 @@ def _decoded(kind: type[_Message], item: Item) -> _Message:
 
 def _name(item: Item, name: bytes) -> str:
     if name != item.key:
-        raise damaged(item.offset, "a user or role has two names")
+        raise damaged(item.offset, "a user or role name does not match its key")
     try:
         return name.decode()
     except UnicodeDecodeError as error:

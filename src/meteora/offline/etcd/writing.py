@@ -185,7 +185,7 @@ class _WithLongValue:
         pair = KeyValue.FromString(self._pair)
         (value,) = self._view.get_fixed([large_key(pair.mod_revision, pair.key)])
         if value is None or len(value) != self._value_bytes:
-            raise Corruption(f"the value that revision {pair.mod_revision} gave to a key is not there")
+            raise Corruption(f"a value written at revision {pair.mod_revision} is missing or has the wrong length")
         pair.value = value
         return pair.SerializeToString()
 
