@@ -1,10 +1,10 @@
-"""A continuous backup of a cluster, in a directory or a bucket. docs/reference/archive.md describes the format.
+"""Continuous backup of a cluster to a directory or a bucket. docs/reference/archive.md describes the format.
 
-`archiver` runs the writer: `continuity` checks the cluster at each connection, `recording` stores the revisions,
-`bases` the backups and users, and `upkeep` merges and removes files. `choice` and `times` find a moment, which
-`moment`, `history`, `undo` and `coverage` read. `layout`, `claim`, `blocks` and `location` serve both sides. A *line*
-is the manual's timeline.
+`archiver` runs the writer: `continuity` checks the cluster on each connection, `recording` stores revisions, `bases`
+stores base backups and users, and `upkeep` merges and removes files. `choice` and `times` locate a point in time.
+`moment`, `history`, `undo` and `coverage` read the archive. Writers and readers share `layout`, `claim`, `blocks` and
+`location`.
 
-Rule: no file but the writer's claim ever changes, and a file's name says what it holds. One line's revisions are the
-same for all writers, so files may overlap. No lock guards the data: a deposed writer can only add a duplicate.
+Rule: every file except the writer's claim is immutable, and its name describes its content. All writers of a timeline
+see the same revisions, so files may overlap. The data needs no lock: a deposed writer can only add a duplicate.
 """

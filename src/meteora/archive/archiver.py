@@ -1,7 +1,8 @@
-"""Keeps the archive of a cluster until it is cancelled.
+"""The archiver, which archives a cluster continuously until it is cancelled.
 
-A copy that starts becomes the writer. A writer that finds another's claim stands by, and claims the line again when the
-archive stalls. After any error or lost connection, a writer begins a new term from a new listing, as after a kill.
+A newly started archiver becomes the writer. A writer that finds another archiver's claim becomes a standby, and
+reclaims the timeline when archiving stalls. After an error or a lost connection, the writer starts a new *term* (one
+recording session, unrelated to Raft terms) from a fresh listing, as it would after a crash.
 """
 
 import asyncio
@@ -34,34 +35,33 @@ from meteora.observability.logs import OnceLog, get_logger
 from meteora.pb import maintenance_pb2
 
 RETRY_SECONDS: Final = 0.5
-"""Pause before a new term."""
+"""Seconds before a new term starts, and the initial backoff after a failure."""
 
 STALL_SECONDS: Final = 4.0
-"""Seconds that a standby waits for a new file while the archive lacks a revision."""
+"""Seconds that a standby waits for a new file while the archive is behind the cluster."""
 
 MAX_PATIENCE: Final = 32
-"""Multiples of that time for a slow writer. Each takeover doubles the wait, or two copies would depose each other."""
+"""Maximum multiple of `STALL_SECONDS`. Each takeover doubles the wait, so slow archivers stop deposing each other."""
 
 USERS_SECONDS: Final = 10.0
-"""Seconds between checks of the users."""
+"""Seconds between checks for changes to users and roles."""
 
 ROUND_SECONDS: Final = 60.0
 IDLE_ROUND_SECONDS: Final = 3_600.0
-"""Seconds between rounds of upkeep while the cluster changes, and while it is idle; a quarter of the kept time at most.
-"""
+"""Seconds between maintenance rounds for a busy and an idle cluster, capped at a quarter of the retention period."""
 
 _FINAL: Final = (ArchiveRefused, NotSupported, PermissionDenied, Unauthenticated)
-"""Errors that no retry helps against."""
+"""Non-retryable errors."""
 
 _log = get_logger("archive")
 
 
 class _Stopped(Exception):
-    """The archiver was cancelled, so its thread must end."""
+    """The archiver was cancelled, so its worker thread must exit."""
 
 
 class Archiver:
-    """One copy of `meteora archive`."""
+    """One instance of `meteora archive`."""
 
     def __init__(self, client: Client, location: Location, keep_seconds: float) -> None:
         if location.timeline:
@@ -77,7 +77,7 @@ class Archiver:
         self._is_stopped = False
         self._claimant = Claimant(round(keep_seconds * 1000))
         self._recording: Recording | None = None
-        """The last term."""
+        """The most recent term."""
         self._has_seen_files = False
         self._term_began = asyncio.Event()
         self._timeline_began = asyncio.Event()
@@ -86,11 +86,11 @@ class Archiver:
         """Multiples of `STALL_SECONDS` without a new file before the next takeover."""
 
     async def run(self) -> None:
-        """Archive until cancelled. Raises `ArchiveRefused`, or the `RequestError` of a cluster that refuses."""
+        """Archive until cancelled. Raises `ArchiveRefused`, or a non-retryable `RequestError`."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._repeat(self._term, "archiving failed", RETRY_SECONDS, asyncio.Event()))
-                # No moment of a new line can be restored until its first base.
+                # A new timeline cannot be restored until it has a base backup, so it cuts the backoff short.
                 await self._repeat(self._keep_up, "archive maintenance failed", ROUND_SECONDS, self._timeline_began)
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
@@ -100,7 +100,7 @@ class Archiver:
     async def _repeat(
         self, work: Callable[[], Awaitable[None]], failure: str, longest_pause_seconds: float, hurry: asyncio.Event
     ) -> None:
-        """Do `work` for ever. The pause after a failure doubles, until `work` succeeds or `hurry` is set."""
+        """Run `work` in a loop with exponential backoff, which resets on success or when `hurry` is set."""
         pause_seconds = RETRY_SECONDS
         while True:
             try:
@@ -123,8 +123,8 @@ class Archiver:
         self._failures.warning(failure, type(error).__name__, error=str(error))
 
     async def _term(self) -> None:
-        """Stand by if another copy writes, and then write. Each term asks anew which cluster answers."""
-        calls = self._client._calls  # noqa: SLF001  all terms and the bases must know the same members
+        """Run one term, standing by first if another archiver took over. Each term rereads the cluster id."""
+        calls = self._client._calls  # noqa: SLF001  terms and base backups must share one member list
         store = EtcdStore(calls.target, calls.login, routes=calls.routes)
         try:
             timeline = await self._timeline_of(store)
@@ -142,16 +142,16 @@ class Archiver:
             await store.close()
 
     def _begin_upkeep(self, recording: Recording) -> None:
-        """The upkeep begins before the claim, for which a full disk has no space."""
+        """Start maintenance before writing the claim, because a full disk has no space for the claim."""
         if self._recording is None or self._recording.timeline.id != recording.timeline.id:
             self._timeline_began.set()
         self._recording, self.progress.role = recording, "writer"
         self._term_began.set()
 
     async def _timeline_of(self, store: EtcdStore) -> ArchiveTimeline:
-        """Return the cluster's line, which may be empty. Raise `ArchiveRefused` if the archive is another's."""
+        """Return the cluster's timeline, which may be empty. Raise `ArchiveRefused` for an unrelated archive."""
         await store.revision()
-        # This fails on an etcd, and below the feature level that has times.
+        # This request fails on etcd, and at feature levels without revision timestamps.
         await store.ask(REVISION_TIMES, maintenance_pb2.RevisionTimesReq())
         timelines = await asyncio.to_thread(self._timelines)
         ensure_related(timelines, store.cluster_id)
@@ -162,7 +162,7 @@ class Archiver:
         return timeline_of(self._location, timelines, store.cluster_id)
 
     def _timelines(self) -> list[ArchiveTimeline]:
-        """Return all lines, with their claims read. Blocks."""
+        """Return all timelines with their claims loaded. Blocks."""
         had_files, timelines = self._has_seen_files, timelines_of(self._location)
         has_files = any(each.bases or each.gaps for each in timelines)
         if had_files and not has_files:
@@ -175,13 +175,13 @@ class Archiver:
         return timelines
 
     def _lacks_base(self, timeline: ArchiveTimeline) -> bool:
-        """Return whether a line lacks a base, and let the lag show that."""
+        """Return whether a timeline lacks a usable base backup, and reflect that in the lag metric."""
         if lacks_base := self._upkeep.lacks_base(timeline):
             self.progress.lose_present()
         return lacks_base
 
     async def _stand_by(self, store: EtcdStore, timeline: ArchiveTimeline) -> None:
-        """Return when the archive lacks a revision and gets no file, or when the writer does not renew its claim."""
+        """Wait until archiving stalls, the writer stops renewing its claim, or the cluster's revision regresses."""
         progress = self.progress
         progress.role, progress.revision = "standby", timeline.recorded_revision
         _log.info("standing by for another archiver", timeline=timeline.folder)
@@ -214,7 +214,7 @@ class Archiver:
                 return
 
     async def _note_files(self, timeline: ArchiveTimeline, newest: str) -> str:
-        """Note the writer's files after the name `newest`. Return the last name."""
+        """Update the progress from the change files whose names sort after `newest`. Return the last name."""
         names = await asyncio.to_thread(self._location.sizes, f"{timeline.folder}/changes", newest)
         for file in filter(None, (parse(Changes, name) for name in sorted(names))):
             newest = timeline.name(file)
@@ -222,7 +222,7 @@ class Archiver:
         return newest
 
     async def _keep_up(self) -> None:
-        """Do one round of upkeep, and wait until the next is due."""
+        """Run one maintenance round, and wait until the next one is due."""
         self._term_began.clear()
         if self._recording is None or self.progress.role != "writer":
             await self._term_began.wait()
@@ -240,7 +240,7 @@ class Archiver:
                 return
 
     def _round(self, term: Recording) -> None:
-        """Remove files first, because the disk may be full. Then take what is due, and merge. Blocks."""
+        """Remove files first, because the disk may be full. Then take any due backup, merge and audit. Blocks."""
         timelines, upkeep, now = self._timelines(), self._upkeep, self._claimant.claim()
         timeline = next((each for each in timelines if each.id == term.timeline.id), term.timeline)
         with self._duty("merged files can't be removed"):
@@ -252,7 +252,7 @@ class Archiver:
                 else:
                     upkeep.retire(each, timeline, now)
         if not term.is_connected:
-            return  # The next term brings the next round.
+            return  # The next term triggers another round.
         timeline = timeline.listed_again()
         try:
             self._secure_present(timeline, term)
@@ -267,14 +267,14 @@ class Archiver:
 
     @contextmanager
     def _duty(self, failure: str) -> Iterator[None]:
-        """Report an error of the location, and go on with the next duty."""
+        """Log and suppress `ArchiveUnavailable`, so that the next maintenance step still runs."""
         try:
             yield
         except ArchiveUnavailable as error:
             self._report(failure, error)
 
     def _secure_present(self, timeline: ArchiveTimeline, term: Recording) -> None:
-        """Take a base, or store the users, if that is due."""
+        """Take a base backup or archive the users, if either is due."""
         now, lacks_base = self._claimant.claim(), self._lacks_base(timeline)
         with_keys = lacks_base or self._upkeep.is_base_due(timeline, now)
         version = self._client.users_status().revision

@@ -1,6 +1,7 @@
-"""The archive's backups, and its files of users, which have the format of a backup. All functions block.
+"""Base backups and user files, which both use the backup format. All I/O blocks.
 
-Only a backup has the hashes of passwords. So a change of users makes the archiver read one, and keep only the users.
+Only a backup contains password hashes. When users change, the archiver therefore downloads a full backup and keeps only
+the user records.
 """
 
 import io
@@ -23,26 +24,26 @@ from meteora.state.users import USERS_PREFIX, Users
 
 
 class BackupValidator(Protocol):
-    """Says whether a backup belongs into a line. Each method raises an error if not, or if the archiver must stop."""
+    """Checks that a backup belongs to a timeline. Each method raises if it does not, or if the archiver must stop."""
 
     def note_beginning(self) -> None:
-        """The node has chosen the instant of the backup."""
+        """Validate the backup once the node has fixed its point in time."""
 
     def note_part(self) -> None:
-        """A part has arrived."""
+        """Check whether to continue after a chunk has arrived."""
 
     def note_end(self, revision: int) -> None:
-        """All parts have arrived, and nothing of them is in the archive yet."""
+        """Validate the backup after its last chunk has arrived, before it becomes visible in the archive."""
 
 
 def take(
     client: Client, timeline: ArchiveTimeline, backup: Backup, validator: BackupValidator, *, with_keys: bool
 ) -> Base:
-    """Store the users if they have changed, and a base if `with_keys`. Return the moment of both."""
+    """Store the users if they changed, and a base backup if `with_keys`. Return the backup's point in time."""
     location = timeline.location
     with closing(client.backup()) as parts:
         download = _Download((part.data for part in parts), validator)
-        # The node has chosen the instant before it sends the header.
+        # The node fixes the backup's point in time before it sends the header.
         header, taken_ms = download.header, now_ms()
         validator.note_beginning()
         if int(header.cluster_id, 16) != timeline.cluster_id:
@@ -51,9 +52,9 @@ def take(
             location.write(timeline.name(backup), download)
         else:
             deque(download, maxlen=0)
-    # This host's clock may be behind the cluster's, and no moment may have a later write.
+    # This host's clock may be behind the cluster's, and a backup must not be dated before a write that it contains.
     request = maintenance_pb2.RevisionTimesReq(revisions=[download.revision])
-    (written_ms,) = client._calls.ask(REVISION_TIMES, request).unix_ms  # noqa: SLF001  no public method has it
+    (written_ms,) = client._calls.ask(REVISION_TIMES, request).unix_ms  # noqa: SLF001  not in the public API
     base = Base(download.revision, max(taken_ms, written_ms), *backup)
     version = users_version(download.users.items())
     if version > timeline.users_version or _has_other_users(timeline, download.users):
@@ -66,7 +67,7 @@ def take(
 
 
 def _users_file(timeline: ArchiveTimeline, version: int, moment: Base) -> UsersFile:
-    """Return the name for new users. It sorts after the others of their version, whatever the clock has said."""
+    """Name a new user file. It sorts after other files of the same version, regardless of the clock."""
     others: list[Base | UsersFile] = [*timeline.bases, *timeline.users] if version == timeline.users_version else []
     unix_ms = max([moment.unix_ms, *(each.unix_ms + 1 for each in others if each.revision == moment.revision)])
     return UsersFile(version, timeline.users_version, moment.revision, unix_ms)
@@ -79,7 +80,7 @@ def _has_other_users(timeline: ArchiveTimeline, users: dict[bytes, bytes]) -> bo
 
 
 class _Download:
-    """Yields the bytes of a backup while it checks them. It has their `revision` and `users` at the end."""
+    """An iterable that yields and verifies a backup's bytes. `revision` and `users` are valid once it is exhausted."""
 
     def __init__(self, parts: Iterable[bytes], validator: BackupValidator) -> None:
         self._validator = validator
@@ -110,12 +111,12 @@ class _Download:
 
 
 def users_version(records: Iterable[Pair]) -> int:
-    """Return the number of changes that have led to the users in these records."""
+    """Return the auth revision in these records, which counts the changes to users and roles."""
     return Users().load(records).revision
 
 
 def records_of(timeline: ArchiveTimeline, file: Base | UsersFile) -> Iterator[Pair]:
-    """Yield the records of a file. They are valid only if this ends without `ArchiveDamaged`."""
+    """Yield a file's records. They are valid only if the iteration completes without `ArchiveDamaged`."""
     name = timeline.name(Backup(file.backup) if isinstance(file, Base) else file)
     with timeline.location.open(name) as source:
         try:
@@ -125,6 +126,6 @@ def records_of(timeline: ArchiveTimeline, file: Base | UsersFile) -> Iterator[Pa
 
 
 def verify(timeline: ArchiveTimeline, file: Base | UsersFile) -> None:
-    """Raise `ArchiveDamaged` unless a file is whole."""
+    """Raise `ArchiveDamaged` if a file is missing or corrupt."""
     for _ in records_of(timeline, file):
         pass

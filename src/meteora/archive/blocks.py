@@ -1,7 +1,7 @@
-"""The content of a file of changes: blocks back to back, so that a merge only joins files.
+"""The format of a change file: a plain sequence of blocks, so that merging files is concatenation.
 
-A block is the lengths of its two parts and the CRC-32 of both (big-endian, 8 bytes each), its facts as a JSON object,
-and its events as an `etcdserverpb.WatchResponse`.
+A block starts with three 8-byte big-endian numbers: the metadata length, the events length, and the CRC-32 of both
+sections. The metadata follows as a JSON object, then the events as an `etcdserverpb.WatchResponse`.
 """
 
 import json
@@ -22,23 +22,23 @@ Numbers = Sequence[tuple[int, int]]
 
 
 class Facts(NamedTuple):
-    """All of a block but its events."""
+    """A block's metadata."""
 
     after: int
     revision: int
-    """The block has the revisions after `after` up to this one, or none if both are equal."""
+    """The last revision. The block covers (`after`, `revision`], which may be empty."""
     unix_ms: int
     times: Numbers
-    """Revisions with their times. A revision that is not listed has the time of the next one that is.
+    """Pairs of revision and timestamp. An unlisted revision has the timestamp of the next listed one.
 
-    A block without revisions may correct the time of `revision`.
+    A block without revisions may correct the timestamp of `revision`.
     """
     ttls: Numbers
-    """The leases that the events name, with the seconds that they were granted for."""
+    """Pairs of lease id and granted TTL in seconds, for the leases that the events refer to."""
     leases: Numbers
-    """The leases that have begun since the writer's last list, with their seconds; with 0, those that have ended."""
+    """Pairs of id and TTL for leases granted since the writer's last lease list. TTL 0 means expired or revoked."""
     has_all_leases: bool
-    """Whether `leases` is a whole list."""
+    """Whether `leases` is a full list rather than a delta."""
 
     def time_of(self, revision: int) -> int:
         """Return the time of one of the block's revisions."""
@@ -46,7 +46,7 @@ class Facts(NamedTuple):
 
 
 class Block(NamedTuple):
-    """The revisions that a writer has stored at once."""
+    """A batch of revisions that a writer stored together."""
 
     facts: Facts
     encoded_events: bytes
@@ -56,14 +56,14 @@ class Block(NamedTuple):
         return rpc_pb2.WatchResponse.FromString(self.encoded_events).events
 
     def encode(self) -> bytes:
-        """Return the block as a file has it."""
+        """Serialize the block for a change file."""
         facts = json.dumps(self.facts._asdict(), separators=(",", ":")).encode()
         checksum = crc32(self.encoded_events, crc32(facts))
         return b"".join((_HEAD.pack(len(facts), len(self.encoded_events), checksum), facts, self.encoded_events))
 
 
 def read_blocks(timeline: ArchiveTimeline, file: Changes) -> Iterator[Block]:
-    """Yield the blocks of a file, each after its check; blocks. Raises `ArchiveDamaged` or `ArchiveUnavailable`."""
+    """Verify and yield each block of a file. Does blocking I/O. Raises `ArchiveDamaged` or `ArchiveUnavailable`."""
     name, revision = timeline.name(file), file.after
     left_bytes = timeline.sizes[name]
     try:

@@ -1,4 +1,4 @@
-"""A location in S3 or a similar store. The library takes its endpoint and credentials from the environment."""
+"""An archive location in S3 or a similar store. obstore reads the endpoint and credentials from the environment."""
 
 import io
 import os
@@ -17,24 +17,24 @@ from meteora.archive.location import Chunks, Location, missing
 from meteora.errors import ArchiveUnavailable, ConfigurationError
 
 PART_BYTES: Final = 8 << 20
-"""Bytes in one request. S3 takes 10,000 parts for a file."""
+"""Maximum bytes per request. S3 allows 10,000 parts per multipart upload."""
 
 SHORT_BYTES: Final = 1 << 20
 LONG_TIMEOUT: Final = "120s"
-"""Time for a request with more than `SHORT_BYTES`. The library's 30 s are too few for a part on a slow link."""
+"""Timeout for requests larger than `SHORT_BYTES`. obstore's default of 30 s is too short on a slow link."""
 
 RETRIES: Final = 5
 FIRST_PAUSE: Final = timedelta(milliseconds=100)
 LONGEST_PAUSE: Final = timedelta(seconds=1)
-"""The library's own pauses grow to 15 s, and would delay the archive long after an outage."""
+"""Maximum retry backoff. obstore's default of 15 s would delay archiving long after an outage."""
 
 
 class Bucket(Location):
-    """The files below a URL."""
+    """The objects under a URL prefix."""
 
     def __init__(self, url: str) -> None:
         self._url = url.rstrip("/")
-        # The archive deletes one file at a time, and some servers lack the call for many.
+        # The archive deletes one file at a time, and some servers do not support bulk deletes.
         self._store = _store_at(url, AWS_DISABLE_BULK_DELETE="true")
         self._patient_store = _store_at(url, AWS_TIMEOUT=LONG_TIMEOUT)
         if isinstance(self._store, MemoryStore):
@@ -54,7 +54,7 @@ class Bucket(Location):
         return io.BufferedReader(Chunks(self._parts(name)))
 
     def _parts(self, name: str) -> Iterator[bytes]:
-        """Yield a file by short requests: the library limits the time of each, however slowly its reader works."""
+        """Yield a file in range requests, because obstore's request timeout includes time spent by a slow consumer."""
         with self._errors(name):
             try:
                 size_bytes = obstore.head(self._store, name)["size"]
@@ -72,7 +72,7 @@ class Bucket(Location):
             if len(first) < PART_BYTES:
                 obstore.put(self._store_for(len(first)), name, first, use_multipart=False)
                 return
-            # Parts side by side would each take longer, and a node waits only two minutes for the reader of a backup.
+            # Concurrent parts would each take longer, and a node waits only two minutes for a stalled backup reader.
             chunks = chain([first], iter(lambda: source.read(PART_BYTES), b""))
             obstore.put(self._patient_store, name, chunks, chunk_size=PART_BYTES, max_concurrency=1)
 
@@ -82,7 +82,7 @@ class Bucket(Location):
             obstore.delete(self._store, name)
 
     def remove_partial_files(self) -> None:
-        """Do nothing: only a lifecycle rule of the bucket can find unfinished uploads."""
+        """Do nothing: only a bucket lifecycle rule can clean up incomplete uploads."""
 
     @contextmanager
     def _errors(self, name: str) -> Iterator[None]:
@@ -96,7 +96,7 @@ class Bucket(Location):
 
 
 def _store_at(url: str, **defaults: str) -> ObjectStore:
-    """Return a store with defaults for some variables. `client_options` would replace all those of the environment."""
+    """Return a store, using `defaults` for unset variables. `client_options` would discard the environment's."""
     added = {name: value for name, value in defaults.items() if name not in os.environ}
     os.environ.update(added)
     try:

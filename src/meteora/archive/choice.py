@@ -1,7 +1,7 @@
-"""Chooses the line and the revision of a moment. Blocks, and raises `ArchiveRefused`.
+"""Selection of the timeline and revision for a point in time. Blocks, and raises `ArchiveRefused`.
 
-Rule: a line takes the place of another only if it began after that had ended. If both ran side by side, one may be a
-drill's, and the user must choose.
+Rule: a timeline supersedes another only if it started after the other one ended. If they overlap, one may belong to a
+restore drill, so the user must choose.
 """
 
 from itertools import combinations
@@ -16,26 +16,26 @@ from meteora.migrate.etcd_store import Warn
 
 
 class Target(NamedTuple):
-    """The moment that a user names, by one of both. Without either, it is the end of the archive."""
+    """The point that the user requested, by revision or by time. The default is the end of the archive."""
 
     revision: float = inf
     unix_ms: float = inf
 
 
 class Place(NamedTuple):
-    """A moment of a line. The time only tells apart the leases and users of one revision."""
+    """A point on a timeline. The time only distinguishes lease and user states within one revision."""
 
     timeline: ArchiveTimeline
     revision: float = inf
     unix_ms: float = inf
 
     def includes(self, revision: int, unix_ms: int) -> bool:
-        """Return whether another moment is not later."""
+        """Return whether the given revision and time are at or before this point."""
         return (revision, unix_ms) <= (self.revision, self.unix_ms)
 
 
 def place_of(location: Location, target: Target, warn: Warn) -> Place:
-    """Return the place of a moment."""
+    """Resolve `target` to a point on one timeline."""
     timelines = existing_timelines(location)
     place = _only(_places(timelines, target), timelines)
     newer = timelines[timelines.index(place.timeline) + 1 :]
@@ -57,7 +57,7 @@ def place_of(location: Location, target: Target, warn: Warn) -> Place:
                 f"{place.timeline.folder}"
             )
     for other in timelines[: timelines.index(place.timeline)] if target.revision == inf else ():
-        # A cluster may run although its archiver does not.
+        # The earlier cluster may still be running while its archiver is down.
         if other.cluster_id != place.timeline.cluster_id and other.bases:
             warn(
                 f"using timeline {place.timeline.folder}, which belongs to a restored cluster. If that was a drill, "
@@ -67,7 +67,7 @@ def place_of(location: Location, target: Target, warn: Warn) -> Place:
 
 
 def own_place_of(location: Location, target: Target, cluster_id: int, revision: int, warn: Warn) -> Place:
-    """Return the place of a moment in the past of a cluster, which is at `revision` now."""
+    """Resolve `target` within the history of a cluster whose current revision is `revision`."""
     timelines = existing_timelines(location)
     ensure_related(timelines, cluster_id)
     if location.timeline:
@@ -85,7 +85,7 @@ def own_place_of(location: Location, target: Target, cluster_id: int, revision: 
                 "belongs to the lost history"
             )
         return _only(places, own)
-    # A restored cluster begins above the revisions of its source. So a line with higher ones is no source of this one.
+    # A restored cluster starts above its source's revisions, so a timeline that starts higher cannot be its source.
     sources = [
         each for each in timelines if each not in own and each.first_revision < (latest.first_revision or revision)
     ]
@@ -100,7 +100,7 @@ def own_place_of(location: Location, target: Target, cluster_id: int, revision: 
 
 
 def successive_timelines(location: Location) -> list[ArchiveTimeline]:
-    """Return all lines, if each follows those before it."""
+    """Return all non-empty timelines in order. Raise `ArchiveRefused` if any overlap."""
     timelines = [each for each in existing_timelines(location) if each.revision]
     if not all(later.follows(earlier) for earlier, later in combinations(timelines, 2)):
         raise question("the archive has timelines that overlap", timelines)
@@ -108,7 +108,7 @@ def successive_timelines(location: Location) -> list[ArchiveTimeline]:
 
 
 def _places(timelines: list[ArchiveTimeline], target: Target) -> list[Place]:
-    """Return the moment in each line that has it, newest first. A time is in no line that such a line follows."""
+    """Return the target's point on each timeline, newest first. Only a revision matches superseded timelines."""
     places: list[Place] = []
     for timeline in reversed(timelines):
         if not timeline.bases or (target.revision == inf and any(each.timeline.follows(timeline) for each in places)):
@@ -132,7 +132,7 @@ def _only(places: list[Place], timelines: list[ArchiveTimeline]) -> Place:
 
 
 def question(reason: str, timelines: list[ArchiveTimeline]) -> ArchiveRefused:
-    """Return the error that asks the user for one of these lines."""
+    """Return an error that asks the user to choose one of these timelines."""
     choices = "".join(f"\n  /{each.folder}: cluster {each.cluster_id:016x}, {_span(each)}" for each in timelines)
     return ArchiveRefused(f"{reason}. Add the timeline that you mean to the location:{choices}")
 

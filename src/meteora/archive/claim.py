@@ -1,7 +1,7 @@
-"""The file that names the writer of a line, and the running time that one writer hands on to the next.
+"""The claim file, which identifies a timeline's writer and carries the running time from one writer to the next.
 
-The *running time* of an archive begins as a wall clock's. It then counts only while an archiver runs, by a monotonic
-clock. So no wall clock alone can make a file old.
+An archive's *running time* starts at the wall-clock time. It then advances by a monotonic clock, and only while an
+archiver runs. A wrong wall clock alone therefore cannot make a file expire.
 """
 
 import secrets
@@ -10,19 +10,19 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 RENEW_SECONDS: Final = 60.0
-"""Seconds between renewals of the claim. They show other copies that the writer of an idle cluster is alive."""
+"""Seconds between claim renewals, which show standbys that the writer is alive while the cluster is idle."""
 
 UNKNOWN_KEEP_MS: Final = 14 * 86_400_000
-"""The kept time of a claim that does not state it: the default of release 0.5.0."""
+"""Retention period assumed for a claim that omits it: the default of release 0.5.0."""
 
 
 def now_ms() -> int:
-    """Return this host's time."""
+    """Return this host's wall-clock time in Unix milliseconds."""
     return time.time_ns() // 1_000_000
 
 
 class Claim(NamedTuple):
-    """A writer at its last renewal. A line without a claim has the defaults."""
+    """A writer's identity, clocks and retention period at its last renewal. The defaults mean no claim."""
 
     copy: bytes = b""
     unix_ms: int = 0
@@ -35,7 +35,7 @@ class Claim(NamedTuple):
 
 
 def decode_claim(content: bytes) -> Claim:
-    """Return the claim in a file. A damaged one is nobody's."""
+    """Parse a claim file. Return an empty claim if it is malformed."""
     with suppress(ValueError):
         copy, unix_ms, *later = content.split()
         return Claim(copy, int(unix_ms), *map(int, later[:2] or [unix_ms]))
@@ -43,16 +43,16 @@ def decode_claim(content: bytes) -> Claim:
 
 
 class Claimant:
-    """This process, as its claims describe it."""
+    """The identity and running time that this process writes into its claims."""
 
     def __init__(self, keep_ms: int) -> None:
         self.copy = secrets.token_hex(8).encode()
         self._keep_ms = keep_ms
         self._lead_ns: int | None = None
-        """The running time less the monotonic clock."""
+        """Offset of the running time from the monotonic clock."""
 
     def resume(self, running_ms: int) -> None:
-        """Go on from the latest running time in the archive, unless this process is ahead; 0 for a new archive."""
+        """Resume from the archive's latest running time, unless this process is ahead. Pass 0 for a new archive."""
         if self._lead_ns is None or running_ms * 1_000_000 > self.running_ns():
             self._lead_ns = (running_ms or now_ms()) * 1_000_000 - time.monotonic_ns()
 
@@ -62,5 +62,5 @@ class Claimant:
         return time.monotonic_ns() + self._lead_ns
 
     def claim(self) -> Claim:
-        """Return a claim of this moment."""
+        """Return a claim stamped with the current time."""
         return Claim(self.copy, now_ms(), self.running_ns() // 1_000_000, self._keep_ms)

@@ -1,8 +1,8 @@
-"""Checks that a cluster continues its line. One whose disks were put back has the same id, and other revisions.
+"""The check that a cluster's history continues its timeline.
 
-Such a cluster has made all its other revisions after the line's end. So the check looks for a revision that the cluster
-dates as the line does, well before that end, and compares all later events. Where the times do not agree, it compares
-all events that both have.
+A cluster whose disks were rolled back keeps its id, but its revisions diverge. It wrote all diverging revisions after
+the timeline's end. The check therefore finds a revision well before that end whose timestamp matches in the cluster and
+the archive, and compares all later events. If there is none, it compares all events that both have.
 """
 
 import asyncio
@@ -22,22 +22,22 @@ from meteora.pb import common_pb2, maintenance_pb2
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 
 COMPARED_MS: Final = 2 * JITTER_MS
-"""Time at the end of a line whose events are always compared."""
+"""Window at the end of a timeline in which events are always compared, in milliseconds."""
 
 TIMED_REVISIONS: Final = 5_000
-"""Revisions in one request for their times."""
+"""Maximum revisions per timestamp request."""
 
 
 class Broken(Exception):
-    """The cluster does not continue the line. The message says how that shows."""
+    """The cluster's history diverges from the timeline. The message gives the evidence."""
 
 
 class Interrupted(Exception):
-    """The term must begin again, with a new check."""
+    """The writer's term must restart with a new continuity check."""
 
 
 class CheckedFeed(Feed):
-    """The revisions after the end of a line, from one connection."""
+    """A feed of the revisions after a timeline's end, limited to one connection."""
 
     def __init__(self, store: EtcdStore, timeline: ArchiveTimeline, check_seconds: float) -> None:
         super().__init__(store, timeline.recorded_revision, check_seconds)
@@ -45,12 +45,12 @@ class CheckedFeed(Feed):
         self._has_connected = False
 
     async def connect(self) -> None:
-        """Connect, and check. Raises `Broken`, `HistoryGone`, or at a second call `Interrupted`."""
+        """Connect and check continuity. Raises `Broken`, `HistoryGone` or `Interrupted` (always on a reconnect)."""
         if self._has_connected:
             raise Interrupted
         self._has_connected = True
         await _ensure_not_behind(self._source, self._timeline)
-        # The watch comes first. If the disks change after the comparison, it has ended.
+        # Open the watch first, so that a disk rollback after the comparison breaks the watch.
         await super().connect()
         await ensure_same_history(self._source, self._timeline)
 
@@ -63,7 +63,7 @@ async def _ensure_not_behind(store: EtcdStore, timeline: ArchiveTimeline) -> Non
 
 
 async def ensure_same_history(store: EtcdStore, timeline: ArchiveTimeline) -> None:
-    """Compare a cluster that is not behind a line. Raises `Broken`, `HistoryGone` or `Interrupted`."""
+    """Compare a timeline with a cluster that is not behind it. Raises `Broken`, `HistoryGone` or `Interrupted`."""
     files = [each for each in timeline.changes if each.after < each.revision]
     archived = {each.revision: each.unix_ms for each in timeline.bases} | {
         each.revision: each.unix_ms for each in files
@@ -89,7 +89,7 @@ async def ensure_same_history(store: EtcdStore, timeline: ArchiveTimeline) -> No
 
 
 def _start_of_last_run(timeline: ArchiveTimeline) -> int:
-    """Return the revision after which the line has all events. Equal ones before a hole say nothing of its end."""
+    """Return the revision after which the timeline has no holes. Matches before a hole do not prove continuity."""
     start = timeline.revision
     for file in reversed(timeline.changes):
         if file.revision >= start:
@@ -98,7 +98,7 @@ def _start_of_last_run(timeline: ArchiveTimeline) -> int:
 
 
 async def _compare(store: EtcdStore, timeline: ArchiveTimeline, files: list[Changes], after: int) -> None:
-    """Raise `Broken` unless the cluster has the events of these files that follow a revision."""
+    """Raise `Broken` unless the events in `files` after revision `after` match the cluster's."""
     live: deque[kv_pb2.Event] = deque()
     with closing(Feed(store, after)) as feed:
         for file in files:
@@ -120,11 +120,11 @@ async def _compare(store: EtcdStore, timeline: ArchiveTimeline, files: list[Chan
 
 
 def _whole_blocks(timeline: ArchiveTimeline, file: Changes) -> list[Block]:
-    """Return the blocks before any damage: no reader gets past that, so it can't join two histories."""
+    """Return the blocks before any corruption. Readers stop there too, so they cannot mix two histories."""
     blocks: list[Block] = []
     with suppress(ArchiveDamaged):
         blocks.extend(read_blocks(timeline, file))
         return blocks
     if file not in timeline.listed_again().changes:
-        raise Interrupted  # Another copy has merged it.
+        raise Interrupted  # Another archiver has merged the file.
     return blocks

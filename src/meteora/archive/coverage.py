@@ -1,4 +1,4 @@
-"""Finds the moments that a line covers, and its missing or damaged files. Blocks."""
+"""The restorable ranges of a timeline, and its missing or corrupt files. Blocks."""
 
 from collections.abc import Iterator
 from itertools import pairwise
@@ -12,7 +12,7 @@ from meteora.errors import ArchiveDamaged
 
 
 class Span(NamedTuple):
-    """Moments without a hole: from a base to a revision with its time."""
+    """A contiguous restorable range, from a base backup to a revision and its timestamp."""
 
     base: Base
     revision: int
@@ -20,10 +20,10 @@ class Span(NamedTuple):
 
 
 class Coverage:
-    """The result for one line. With `reads_files` it checks their content, and otherwise only their names."""
+    """The coverage of one timeline. File contents are verified with `reads_files`, otherwise only file names."""
 
     def __init__(self, timeline: ArchiveTimeline, *, reads_files: bool, has_ended: bool = False) -> None:
-        """A line that has ended needs no base for its last revision."""
+        """Scan the timeline. With `has_ended`, its last revision need not be restorable."""
         self._has_ended = has_ended
         self._reads_files = reads_files
         self._whole: set[Base | Changes | UsersFile] = set()
@@ -31,7 +31,7 @@ class Coverage:
         self.problems: list[str] = []
         self.spans: list[Span] = []
         self._survey()
-        # The writer may have merged or removed a listed file. A problem counts if it is in two listings.
+        # The writer may have merged or removed a listed file, so a problem counts only if two listings show it.
         earlier: set[str] = set()
         while self.problems and not earlier.issuperset(self.problems):
             earlier.update(self.problems)
@@ -46,7 +46,7 @@ class Coverage:
             return
         for file in timeline.users:
             self._is_whole(file)
-        # Older files are those of a removal that is under way.
+        # Older files are left over from a removal in progress.
         needed = [each for each in timeline.changes if not timeline.bases[0].includes(each)]
         self.problems += self._holes(needed)
         readable = [self._readable(each) for each in needed]
@@ -87,7 +87,7 @@ class Coverage:
         return True
 
     def _readable(self, file: Changes) -> Changes:
-        """Return a file as far as it is whole."""
+        """Return `file` with its revision range reduced to the readable blocks."""
         if not self._reads_files or file in self._whole:
             return file
         part = file._replace(revision=file.after, unix_ms=0)

@@ -1,6 +1,6 @@
-"""The names of an archive's files, and the facts that a listing of them gives.
+"""Archive file names, and the timeline metadata derived from a listing.
 
-A name is a folder and the numbers of one of the tuples here. Times are milliseconds since 1970.
+A name consists of a folder and the fields of one of the tuples below. Times are Unix milliseconds unless noted.
 """
 
 import re
@@ -22,7 +22,7 @@ _TIMELINE: Final = re.compile(r"v(\d+)-([0-9a-f]{16})(?=/)", re.ASCII)
 
 
 class Changes(NamedTuple):
-    """The blocks `first` to `last` of one writer, with the revisions after `after` up to `revision`."""
+    """A change file: blocks `first` to `last` of one writer, covering the revisions (`after`, `revision`]."""
 
     writer: int
     first: int
@@ -33,7 +33,7 @@ class Changes(NamedTuple):
 
 
 class Base(NamedTuple):
-    """An empty file, which says that a backup is complete, and which moment it holds."""
+    """An empty file that marks a base backup as complete and records its point in time."""
 
     revision: int
     unix_ms: int
@@ -41,23 +41,23 @@ class Base(NamedTuple):
 
     @property
     def running_ms(self) -> int:
-        """The running time of the archive at which the backup began."""
+        """The archive's running time when the backup started."""
         return self.backup // 1_000_000
 
     def includes(self, file: Changes) -> bool:
-        """Return whether the base makes a file unnecessary. Blocks after its revision's may list leases."""
+        """Return whether this backup makes `file` redundant. Later blocks at its revision may hold lease lists."""
         return (file.revision, file.unix_ms) <= (self.revision, self.unix_ms)
 
 
 class Backup(NamedTuple):
-    """A file of `meteora backup`."""
+    """A backup file in the format of `meteora backup`."""
 
     began_ns: int
-    """By the running time of the archive."""
+    """The archive's running time when the backup started, in nanoseconds."""
 
 
 class UsersFile(NamedTuple):
-    """Users and roles at a moment. `version` rises with their changes; `previous` is that of the file before."""
+    """Users and roles at a point in time. `version` counts their changes; `previous` is the prior file's version."""
 
     version: int
     previous: int
@@ -66,7 +66,7 @@ class UsersFile(NamedTuple):
 
 
 class Gap(NamedTuple):
-    """An empty file, which says that the archive never got the revisions after `after` up to `revision`."""
+    """An empty file that marks the revisions (`after`, `revision`] as never archived."""
 
     after: int
     revision: int
@@ -74,7 +74,7 @@ class Gap(NamedTuple):
 
 
 class Break(NamedTuple):
-    """An empty file, which says that this line begins after so many breaks in its cluster's history."""
+    """An empty file that records how many breaks in the cluster's history precede this timeline."""
 
     number: int
 
@@ -93,23 +93,23 @@ _FOLDERS: Final = {
 
 
 def parse(kind: type[_File], name: str) -> _File | None:
-    """Return the file with a name; None if it is not of this kind."""
+    """Parse a file name. Return None if it does not match `kind`."""
     numbers = "-".join([r"(\d{1,20})"] * len(kind._fields))
     found = re.fullmatch(f"[^/]+/{_FOLDERS[kind]}/{numbers}", name, re.ASCII)
     return None if found is None else kind(*map(int, found.groups()))
 
 
 def moment_text(revision: int, unix_ms: int) -> str:
-    """Return a moment as messages name it."""
+    """Format a revision and its timestamp for messages."""
     time = time_of(unix_ms)
     return f"revision {revision} at {time_text(time) if time else 'an unknown time'}"
 
 
 class ArchiveTimeline:
-    """One listing of a timeline: the files of one cluster, from one break of its history to the next."""
+    """One listing of a timeline: a cluster's files between two breaks in its history."""
 
     def __init__(self, location: Location, timeline_id: int, sizes: Mapping[str, int]) -> None:
-        """`sizes` is a listing that includes the line."""
+        """Pick the timeline's files from the listing `sizes`, which may include other timelines."""
         self.location = location
         self.id = timeline_id
         self.folder = f"v{FORMAT_VERSION}-{timeline_id:016x}"
@@ -121,9 +121,9 @@ class ArchiveTimeline:
         self.breaks = max((each.number for each in self._all(Break)), default=0)
         self.cluster_id = timeline_id ^ self.breaks
         self.changes: list[Changes] = []
-        """In the order of their revisions, without those that are `merged`."""
+        """Change files in revision order, excluding those in `merged`."""
         self.merged: list[Changes] = []
-        """Files whose blocks are in a larger one, too."""
+        """Change files whose blocks a larger file also contains."""
         for file in sorted(self._all(Changes), key=lambda each: (each.writer, each.first, -each.last)):
             is_merged = self.changes and self.changes[-1].writer == file.writer and file.last <= self.changes[-1].last
             (self.merged if is_merged else self.changes).append(file)
@@ -131,35 +131,38 @@ class ArchiveTimeline:
         stamped: list[Changes | Base | Gap] = [*self.changes, *self.bases, *self.gaps]
         moments = [(each.revision, each.unix_ms) for each in stamped]
         self.revision, self.unix_ms = max(moments, default=(0, 0))
-        """The latest moment that a name has."""
+        """The latest point in time in the names of change files, base backups and gaps."""
         self.first_revision, self.first_ms = min(moments, default=(0, 0))
-        """The earliest one."""
+        """The earliest such point."""
         ends = (each.revision for each in stamped if not isinstance(each, Base))
         self.recorded_revision = max(ends, default=self.revision)
-        """The revision after which a writer goes on. A base may be ahead of it."""
+        """The revision after which a writer resumes. A base backup may be ahead of it."""
 
     def read_claim(self) -> Claim:
-        """Return the present claim; blocks."""
+        """Read the current claim. Blocks."""
         with suppress(ArchiveDamaged), self.location.open(self.claim_name) as source:
             return decode_claim(source.read(100))
         return Claim()
 
     @cached_property
     def claim(self) -> Claim:
-        """The claim at the first use, which blocks."""
+        """The cached claim. The first access blocks."""
         return self.read_claim()
 
     @property
     def running_ms(self) -> int:
-        """The latest running time that the line has; blocks."""
+        """The latest running time recorded in the timeline. Blocks."""
         return max([self.claim.running_ms, *(each.running_ms for each in self.bases[-1:])])
 
     def follows(self, earlier: "ArchiveTimeline") -> bool:
-        """Return whether this line began after the last sign of life of one that `timelines_of` puts before it; blocks."""
+        """Return whether this timeline started after the last activity of `earlier`. Blocks.
+
+        `earlier` must precede this timeline in the order of `timelines_of`.
+        """
         return self.first_ms > max(earlier.unix_ms, earlier.claim.unix_ms)
 
     def record_break(self) -> None:
-        """Begin the cluster's next line; blocks."""
+        """Start the cluster's next timeline. Blocks."""
         following = ArchiveTimeline(self.location, self.cluster_id ^ (self.breaks + 1), {})
         self.location.put(following.name(Break(self.breaks + 1)))
 
@@ -171,11 +174,11 @@ class ArchiveTimeline:
         return ArchiveTimeline(self.location, self.id, self.location.sizes(self.folder))
 
     def name(self, file: File) -> str:
-        """Return the name of a file. The names of one writer's changes sort as their numbers do."""
+        """Return a file's name. One writer's change files sort by block number."""
         return f"{self.folder}/{_FOLDERS[type(file)]}/{'-'.join(f'{number:010}' for number in file)}"
 
     def hole(self, after: int, revision: int) -> ArchiveDamaged:
-        """Return the error for revisions that no file has."""
+        """Return the error for a missing range of revisions."""
         lacking = f"revisions {after + 1} to {revision}"
         if self.is_gap(after):
             return ArchiveDamaged(f"{self.folder} has a gap: the cluster compacted {lacking} before they were archived")
@@ -189,13 +192,13 @@ class ArchiveTimeline:
 
 
 def timelines_of(location: Location) -> list[ArchiveTimeline]:
-    """Return all lines, each after those that it may come from; blocks. Raises `ArchiveRefused`."""
+    """Return all timelines, each sorted after its possible ancestors. Blocks. Raises `ArchiveRefused`."""
     sizes = location.sizes(location.timeline)
     found = {(int(match[1]), int(match[2], 16)) for name in sizes if (match := _TIMELINE.match(name))}
     if newer := [version for version, _ in found if version != FORMAT_VERSION]:
         raise ArchiveRefused(f"the archive has format {max(newer)}: use the release that wrote it, or a later one")
     timelines = [ArchiveTimeline(location, timeline_id, sizes) for _, timeline_id in found]
-    # A restore raises the revision, whatever the clocks say. A break does not.
+    # A restore raises the revision regardless of the clocks. A break does not.
     latest = {
         timeline.cluster_id: timeline.revision for timeline in sorted(timelines, key=lambda timeline: timeline.revision)
     }
@@ -203,7 +206,7 @@ def timelines_of(location: Location) -> list[ArchiveTimeline]:
 
 
 def timeline_of(location: Location, timelines: list[ArchiveTimeline], cluster_id: int) -> ArchiveTimeline:
-    """Return the latest line of a cluster, which may be empty."""
+    """Return a cluster's latest timeline, or an empty one."""
     return next(
         (each for each in reversed(timelines) if each.cluster_id == cluster_id),
         ArchiveTimeline(location, cluster_id, {}),
@@ -211,14 +214,14 @@ def timeline_of(location: Location, timelines: list[ArchiveTimeline], cluster_id
 
 
 def existing_timelines(location: Location) -> list[ArchiveTimeline]:
-    """Do as `timelines_of`, and raise `ArchiveRefused` if there are none."""
+    """Return `timelines_of(location)`, but raise `ArchiveRefused` if there are no timelines."""
     if timelines := timelines_of(location):
         return timelines
     raise ArchiveRefused("there is no archive at this location: specify the location that `meteora archive` writes to")
 
 
 def ensure_related(timelines: list[ArchiveTimeline], cluster_id: int) -> None:
-    """Raise `ArchiveRefused` unless all lines are of this cluster, or of clusters with the same origin."""
+    """Raise `ArchiveRefused` unless every timeline belongs to this cluster or to one with the same origin."""
     for timeline in timelines:
         if not are_related(timeline.cluster_id, cluster_id):
             raise ArchiveRefused(

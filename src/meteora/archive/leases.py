@@ -1,4 +1,4 @@
-"""The leases of the cluster, as one writer archives them. No event tells of a lease, so the writer asks."""
+"""Lease archiving. Watches report neither grants nor revocations, so the writer polls the cluster."""
 
 import asyncio
 from typing import Final
@@ -12,25 +12,25 @@ from meteora.observability.logs import get_logger
 from meteora.pb.etcd import rpc_pb2
 
 LIST_SECONDS: Final = 10.0
-"""Seconds between two lists of all leases."""
+"""Seconds between polls of the lease list."""
 
 _log = get_logger("archive")
 
 
 class ArchivedLeases:
-    """The leases that one writer knows. One task runs `keep_listing`; the one that makes blocks calls the rest."""
+    """One writer's view of the leases. One task runs `keep_listing`; the task that builds blocks calls the rest."""
 
     def __init__(self, store: EtcdStore) -> None:
         self._store = store
         self._recent: dict[int, int] = {}
-        """The seconds of the leases that were asked for since the last list. A client may grant an id again."""
+        """TTLs fetched since the last poll. The cache is short-lived because a client may reuse a lease id."""
         self._listed: dict[int, int] | None = None
         self._listed_revision = 0
         self._archived: dict[int, int] | None = None
         self._has_news = False
 
     async def ttls(self, leases: set[int]) -> Numbers:
-        """Return the seconds of those of these leases that have not ended."""
+        """Return the id and granted TTL of each given lease that still exists."""
         recent = self._recent
 
         async def ask(lease: int) -> None:
@@ -41,14 +41,14 @@ class ArchivedLeases:
         return [(lease, recent[lease]) for lease in leases if lease in recent]
 
     async def keep_listing(self) -> None:
-        """List the leases until cancelled. A list waits for the block of its revision before the next is made."""
+        """Poll the lease list until cancelled. Polls are skipped while a changed list waits for its block."""
         while True:
             recent, self._recent = self._recent, {}
             if not self._has_news:
                 try:
                     await self._list((self._listed or {}) | recent)
                 except RequestError as error:
-                    # The revisions must go on without the list.
+                    # A failed poll must not stop the archiving of revisions.
                     _log.warning("the leases can't be listed", error=str(error))
             await asyncio.sleep(LIST_SECONDS)
 
@@ -60,7 +60,7 @@ class ArchivedLeases:
         self._listed_revision, self._has_news = response.header.revision, self._listed != self._archived
 
     def has_news(self, revision: int) -> bool:
-        """Return whether a block that ends with this revision has a list to store."""
+        """Return whether a block that ends at `revision` must include a lease list."""
         return self._has_news and self._listed_revision <= revision
 
     def take_news(self, revision: int) -> tuple[Numbers, bool]:

@@ -1,4 +1,4 @@
-"""The place of an archive: a directory, or a bucket. All methods block, and raise `ArchiveUnavailable`."""
+"""Archive storage in a directory or a bucket. All I/O blocks and can raise `ArchiveUnavailable`."""
 
 import io
 import os
@@ -17,28 +17,28 @@ from meteora.errors import ArchiveDamaged, ArchiveUnavailable, ConfigurationErro
 PARTIAL: Final = ".partial"
 
 ABANDONED_SECONDS: Final = 120.0
-"""Seconds without a write after which a partial file counts as that of a killed process."""
+"""Seconds without growth after which a partial file counts as abandoned by a killed process."""
 
 _MISTYPED_URL: Final = re.compile(r"\s*(s3a?|gs|az|azure|abfss?|https?|file|memory)(:(?!//)|;?//)", re.IGNORECASE)
 
 
 class Location(Protocol):
-    """Files by name. Names have slashes between their parts."""
+    """A store of files with slash-separated names."""
 
     timeline: str = ""
-    """The folder of the only line that the user means; empty for all."""
+    """The folder of the timeline that the user selected, or empty for all timelines."""
 
     @abstractmethod
     def sizes(self, folder: str = "", after: str = "") -> dict[str, int]:
-        """Return the bytes of each file below a folder whose name sorts after `after`."""
+        """Return the size in bytes of each file under `folder` whose name sorts after `after`."""
 
     @abstractmethod
     def open(self, name: str) -> io.BufferedReader:
-        """Open a file. This or a later read raises `ArchiveDamaged` if there is no such file."""
+        """Open a file. If it is missing, this call or a later read raises `ArchiveDamaged`."""
 
     @abstractmethod
     def write(self, name: str, parts: Iterable[bytes]) -> None:
-        """Store a file. It appears whole and durable, or not at all."""
+        """Store a file atomically and durably."""
 
     @abstractmethod
     def delete(self, name: str) -> None:
@@ -46,15 +46,15 @@ class Location(Protocol):
 
     @abstractmethod
     def remove_partial_files(self) -> None:
-        """Remove the remains of killed writers."""
+        """Remove partial files left by killed writers."""
 
     def put(self, name: str, content: bytes = b"") -> None:
-        """Store a short file."""
+        """Store a small file."""
         self.write(name, [content])
 
 
 def location_of(text: str) -> Location:
-    """Return the location that a path or a URL names, perhaps with a timeline. Raises `ConfigurationError`."""
+    """Parse a path or URL with an optional timeline suffix. Raises `ConfigurationError`."""
     found = re.fullmatch(r"(.*/)?(v\d+-[0-9a-f]{16})/*", text)
     location = _root_at((found[1] or ".") if found else text)
     location.timeline = found[2] if found else ""
@@ -104,12 +104,12 @@ class Chunks(io.RawIOBase):
 
 
 class Directory(Location):
-    """A directory that only its owner can read. The first write makes it."""
+    """A directory that only its owner can read. The first write creates it."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
         self._partial_since: dict[tuple[Path, int], float] = {}
-        """When each partial file was first seen with its size. The file system's clock may be another host's."""
+        """Monotonic time when each partial file was first seen at its size. An mtime may come from another host."""
 
     def sizes(self, folder: str = "", after: str = "") -> dict[str, int]:
         """See `Location`."""
@@ -143,7 +143,7 @@ class Directory(Location):
                 file.writelines(parts)
 
     def delete(self, name: str) -> None:
-        """See `Location`. The removals of an archive must become durable in their order."""
+        """See `Location`. Syncs the directory, because deletions must become durable in order."""
         with self._errors(name), suppress(FileNotFoundError):
             (self._root / name).unlink()
             sync_directory((self._root / name).parent)

@@ -1,6 +1,7 @@
-"""Reads the state at one moment of an archive into a scratch database: a base, and then the later events. Blocks.
+"""Reconstruction of the state at a point in time, from a base backup and later events. Blocks.
 
-The database has the records of a node's state, without history. So memory does not grow with keys or events.
+A scratch database holds the records of a node's state, without history, so memory use does not grow with the number of
+keys or events.
 """
 
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -49,13 +50,13 @@ _OF_CLUSTER: Final = frozenset({APPLIED_KEY, LEVEL_KEY, MEMBERSHIP_KEY, ROLLING_
 Pairs = Generator[KeyValue, None, None]
 
 Wants = Callable[[bytes], bool]
-"""Returns whether the caller needs a key."""
+"""A predicate that selects the keys to load."""
 
 
 def blocks_after(timeline: ArchiveTimeline, base: Base) -> Iterator[tuple[Changes, Block]]:
-    """Yield the blocks that lead from a base to the end of its line; some may overlap. Raises `ArchiveDamaged`.
+    """Yield the blocks from a base backup to the timeline's end; some may overlap. Raises `ArchiveDamaged`.
 
-    A merge may have removed a listed file. So an error counts only if a new listing gets no further.
+    A merge may have removed a listed file, so an error is raised only if a retry with a new listing makes no progress.
     """
     revision, failed_at = base.revision, None
     while True:
@@ -78,18 +79,18 @@ def blocks_after(timeline: ArchiveTimeline, base: Base) -> Iterator[tuple[Change
 
 
 def _blocks_of(timeline: ArchiveTimeline, file: Changes, base: Base) -> Iterator[Block]:
-    """Yield the blocks of a file. Damage counts only if the base does not include the file."""
+    """Yield a file's blocks, ignoring corruption if the base backup makes the file redundant."""
     with suppress(ArchiveDamaged) if base.includes(file) else nullcontext():
         yield from read_blocks(timeline, file)
 
 
 @contextmanager
 def moment_of(place: Place, wants: Wants, warn: Warn, folder: Path | None = None) -> Iterator["Moment"]:
-    """Yield a moment with the wanted keys. Its database is in `folder`, or in the system's temporary directory.
+    """Yield the state at `place` with the selected keys, built in `folder` or in a temporary directory.
 
-    An earlier base takes the place of a damaged one. Raises an `ArchiveError` or a `StorageError`.
+    Falls back to an earlier base backup if one is corrupt. Raises `ArchiveError` or `StorageError`.
     """
-    # A base of the same revision has the right keys, whatever its time.
+    # A base backup at the same revision has the right keys, regardless of its timestamp.
     bases = [each for each in place.timeline.bases if each.revision <= place.revision]
     usable = sorted(bases, key=lambda each: place.includes(each.revision, each.unix_ms))
     with scratch_directory() if folder is None else nullcontext(folder) as scratch:
@@ -110,7 +111,7 @@ def moment_of(place: Place, wants: Wants, warn: Warn, folder: Path | None = None
 
 
 class Moment:
-    """The state of a line at `revision`."""
+    """The state of a timeline at `revision`."""
 
     def __init__(self, database: Rocks, place: Place, base: Base, wants: Wants) -> None:
         """Use `moment_of`."""
@@ -122,7 +123,7 @@ class Moment:
         self._place = place
         self._users: list[Pair] = []
         self._leases: set[int] = set()
-        """The leases of the last list. The database has the seconds of each lease that was ever named."""
+        """Lease ids from the last lease list. The database keeps the TTL of every lease seen so far."""
         write_all(database, self._of_base())
         self._level = decode_level(Path(self.timeline.name(base)), database.get(LEVEL_KEY))
 
@@ -141,7 +142,7 @@ class Moment:
                 yield record_key, record
 
     def advance(self) -> None:
-        """Apply the blocks up to the place. Raise `ArchiveDamaged`, which names the last moment, if one is lacking."""
+        """Apply blocks up to the target. If one is unreadable, raise `ArchiveDamaged` with the last good revision."""
         try:
             write_all(self._database, self._of_blocks(self._place))
         except ArchiveDamaged as error:
@@ -163,13 +164,14 @@ class Moment:
                     self.revision, self.unix_ms = last, facts.time_of(last)
                 if last < facts.revision:
                     return
-                # A deposed writer's list does not continue that of its successor.
+                # A deposed writer's lease deltas do not apply to its successor's list.
                 if place.includes(facts.revision, facts.unix_ms) and file.writer >= writer:
                     writer, self._leases = file.writer, set() if facts.has_all_leases else self._leases
                     self._leases.update(lease for lease, _ in facts.leases)
                     self._leases.difference_update(lease for lease, ttl_seconds in facts.leases if not ttl_seconds)
                     if self._base.includes(file):
-                        # Only a clock says that this list is the older one. A surplus lease has no keys, and expires.
+                        # Only timestamps show that this list predates the base backup, so keep both. An extra lease has
+                        # no keys and expires.
                         self._leases |= of_base
                     yield from _of_leases(facts.leases)
         except ArchiveDamaged:
@@ -193,17 +195,17 @@ class Moment:
                 yield records.large_key(revision, key), value
 
     def pairs(self) -> Pairs:
-        """Yield the wanted keys in their order."""
+        """Yield the selected key-value pairs in key order."""
         with closing(self._database.view(fills_cache=False)) as view:
             for found in versions(view, FROM_KEY, FROM_KEY, 0):
                 yield pair_of(view, found)
 
     def state(self, warn: Warn) -> Iterator[Pair]:
-        """Yield the records of a node's state, in their order. Call this once."""
+        """Yield the records of a node's state in key order. Call this only once."""
         database = self._database
         index, term = decode_position(Path(self.timeline.name(self._base)), database.get(APPLIED_KEY))
         applied = encode_position(index, term, self._level, Revisions(self.revision, self.revision))
-        # Events do not name their requests. Without sessions, the cluster answers a retry as of unknown outcome.
+        # Events carry no request ids, so sessions are dropped. The cluster then reports a retry's outcome as unknown.
         write_all(database, [(APPLIED_KEY, applied), (SESSIONS_DROPPED_KEY, b""), *self._latest_users(warn)])
         write_all(database, self._attachments())
         write_all(database, _of_leases((each, ENDED_TTL_SECONDS) for each in self._leases if not self._knows(each)))
@@ -211,18 +213,18 @@ class Moment:
             yield from (pair for pair in scan if self._is_live(pair[0]))
 
     def _attachments(self) -> Iterator[Write]:
-        """Attach the keys to their leases. A lease with keys exists, whatever the last list says."""
+        """Attach keys to their leases. A lease with keys is kept even if the last lease list omits it."""
         for record_key, record in self._database.scan(*records.latest_range(b"", FROM_KEY), fills_cache=False):
             if lease := records.lease_of(record):
                 self._leases.add(lease)
                 yield records.attached_key(lease, record_key[1:]), b""
 
     def _knows(self, lease: int) -> bool:
-        """Return False for a lease that had ended when the writer asked for its seconds."""
+        """Return whether the lease's TTL is known. It is not if the lease was gone before the writer fetched it."""
         return self._database.get(records.lease_key(lease)) is not None
 
     def _is_live(self, record_key: bytes) -> bool:
-        """Return False for an ended lease, and for a long value that was replaced."""
+        """Return False for an expired or revoked lease, and for a large value that was overwritten or deleted."""
         if record_key[:1] == records.LEASES:
             return records.decode_lease_key(record_key) in self._leases
         if record_key[:1] != records.LARGE:
@@ -253,7 +255,10 @@ class Moment:
         return users
 
     def _warn_of_users_after(self, version: int, warn: Warn) -> None:
-        """After an outage, a change may be much older than its file. A login makes a file, too, but no version."""
+        """Warn about a later change to users: after an outage, the change may be much older than its file.
+
+        A login can also produce a user file, but does not increase the version.
+        """
         later = (each for each in self.timeline.users if not self._place.includes(each.revision, each.unix_ms))
         if file := next((each for each in later if each.version > version), None):
             warn(

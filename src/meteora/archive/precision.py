@@ -1,8 +1,9 @@
-"""Finds the other revisions that a time may mean in an archive. Blocks.
+"""The range of archived revisions that a requested time may correspond to. Blocks.
 
-An archiver that catches up copies times that thinning or an outage of the cluster may have delayed, and the archive
-does not say by how much. So the times from before the start of their writer are uncertain. A writer's number is that
-start, in nanoseconds. A writer that meets a delayed time later leaves it to a new writer: see `recording`.
+An archiver that is catching up copies timestamps that may be late, because the cluster downsampled them or had an
+outage. The archive does not record the delay, so timestamps from before their writer started are uncertain. A writer's
+number is its start time in nanoseconds. A writer that sees a delayed timestamp later restarts under a new number: see
+`recording`.
 """
 
 from collections.abc import Iterator
@@ -19,26 +20,26 @@ from meteora.migrate.etcd_store import Warn
 from meteora.pb.etcd import kv_pb2
 
 STOPPED_MS: Final = 2 * RENEW_SECONDS * 1_000
-"""Time without a new file or a renewed claim after which the archiver counts as stopped."""
+"""Milliseconds without a new file or a claim renewal after which the archiver counts as stopped."""
 
 
 def match_in(moment: Moment, unix_ms: float) -> Match:
-    """Return the candidates for the time that has selected a moment; `inf` if no time did."""
+    """Return the candidate revisions for the requested time `unix_ms`, which is `inf` if no time was given."""
     match = Match(moment.revision, moment.unix_ms, moment.revision)
     next_ms = 0
-    # The revisions of one mark may be in several blocks.
+    # Revisions that share one timestamp may span several blocks.
     for revision, marked_ms, started_ms in _times_after(moment) if unix_ms < inf else ():
         next_ms = next_ms or marked_ms
         if abs(marked_ms - next_ms) > SAME_MARK_MS:
             break
-        # After an outage, a writer can start before the cluster has marked the last writes.
+        # After an outage, a writer can start before the cluster has timestamped the last writes.
         delay_ms = inf if unix_ms < started_ms and next_ms < started_ms + STOPPED_MS else 0
         match = match_of(unix_ms, (moment.revision, moment.unix_ms), (revision, next_ms), started_ms, delay_ms)
     return match
 
 
 def _times_after(moment: Moment) -> Iterator[tuple[int, int, int]]:
-    """Yield later revisions, each with its time and the start of its writer. Later damage does not fail a read."""
+    """Yield later revisions with their timestamp and their writer's start time. Stop silently at corruption."""
     last = moment.revision
     with suppress(ArchiveDamaged):
         for file, block in blocks_after(moment.timeline, Base(moment.revision, moment.unix_ms, 0)):
@@ -48,7 +49,7 @@ def _times_after(moment: Moment) -> Iterator[tuple[int, int, int]]:
 
 
 def warn_if_uncertain(moment: Moment, unix_ms: float, warn: Warn) -> None:
-    """Warn if the time that has selected a moment may mean a later revision."""
+    """Warn if the requested time may correspond to a later revision than the selected one."""
     timeline = moment.timeline
     if timeline.unix_ms + STOPPED_MS < unix_ms < inf and timeline.claim.unix_ms + STOPPED_MS < unix_ms:
         used = moment_text(moment.revision, moment.unix_ms)

@@ -9,37 +9,37 @@ from meteora.observability.metrics import Sample
 
 
 class Progress:
-    """This process's knowledge of its line."""
+    """This process's view of the archiving progress."""
 
     def __init__(self) -> None:
         self.role: Literal["starting", "writer", "standby"] = "starting"
-        """A writer stays one across errors, until it finds another claim."""
+        """The current role. A writer keeps it across errors, until it finds another archiver's claim."""
         self.revision = 0
-        """The last revision that is stored."""
+        """The last archived revision."""
         self.failures = 0
         self._lost_at: float | None = time.monotonic()
-        """Time since which the archive may lack a base or users for its newest revisions, by `monotonic`."""
+        """Monotonic time since which the newest revisions may lack a base backup or a user file."""
         self._complete_at = time.monotonic()
-        """Time up to which the archive has all writes. It is ahead while the cluster is quiet, up to the next check."""
+        """Monotonic time up to which all writes are archived. For an idle cluster, it extends to the next check."""
 
     def complete_until(self, moment: float) -> None:
-        """Note that the archive lacks no write before a time of `monotonic`."""
+        """Record that all writes before the monotonic time `moment` are archived."""
         self._complete_at = max(self._complete_at, moment)
 
     def fall_behind(self) -> None:
-        """Note that the cluster is not quiet."""
+        """Record that the cluster is no longer idle."""
         self._complete_at = min(self._complete_at, time.monotonic())
 
     def lose_present(self) -> None:
-        """Note that the newest revisions can't be restored, even when they are stored."""
+        """Record that the newest revisions cannot be restored, even once they are archived."""
         self._lost_at = self._lost_at or min(self._complete_at, time.monotonic())
 
     def regain_present(self) -> None:
-        """Note that they can."""
+        """Record that the newest revisions can be restored again."""
         self._lost_at = None
 
     def stored(self, revision: int, unix_ms: int) -> None:
-        """Note that the archive has a revision, which is of this time."""
+        """Record that `revision`, written at `unix_ms`, is archived."""
         self.revision = revision
         self.complete_until(time.monotonic() - max(time.time() - unix_ms / 1000, 0))
 

@@ -1,7 +1,7 @@
-"""One writer's term: from its claim on, it stores the cluster's revisions in blocks, while one connection lasts.
+"""One writer term: claim the timeline, then store revisions in blocks for the lifetime of one connection.
 
-Rule: the writer stores one file at a time, and checks its claim before each. So its files leave no hole, and a deposed
-writer adds one file at most.
+Rule: the writer stores one file at a time, and checks its claim before each. Its files therefore leave no holes, and a
+deposed writer adds at most one file.
 """
 
 import asyncio
@@ -31,25 +31,28 @@ from meteora.pb.etcd import rpc_pb2
 
 BLOCK_SECONDS: Final = 0.5
 BLOCK_BYTES: Final = 3 << 20
-"""Seconds between two blocks, unless their events have this many bytes.
+"""Minimum seconds between blocks, and the event bytes that trigger a block earlier.
 
-A revision is due in the archive within two seconds. The rest of that time is for a slow cluster and location.
+A revision should reach the archive within two seconds. The remainder allows for a slow cluster or slow storage.
 """
 
 QUIET_SECONDS: Final = 5.0
-"""Seconds between reads of a quiet cluster's revision."""
+"""Seconds between revision checks on an idle cluster."""
 
 UNTHINNED_MS: Final = MARK_MS / THINNED_SHARE
-"""Age up to which the cluster has not thinned its times."""
+"""Age in milliseconds below which the cluster does not downsample its timestamps."""
 
 MAX_SKEW_MS: Final = 60_000
-"""How far a writer's start follows a cluster's clock that is ahead. Later writers can't take a lower number."""
+"""Maximum lead of a writer's start time over this host's clock, when following a cluster clock that is ahead.
+
+The cap matters because later writers cannot use a lower number.
+"""
 
 _log = get_logger("archive")
 
 
 class Deposed(Exception):
-    """Another copy has claimed the line."""
+    """Another archiver has claimed the timeline."""
 
 
 def _writer_after(earlier: int) -> int:
@@ -58,7 +61,7 @@ def _writer_after(earlier: int) -> int:
 
 
 class Recording:
-    """One term of this process as the writer of a line."""
+    """One term of this process as a timeline's writer."""
 
     def __init__(self, store: EtcdStore, timeline: ArchiveTimeline, progress: Progress, claimant: Claimant) -> None:
         self._store = store
@@ -70,23 +73,23 @@ class Recording:
         self._blocks = 0
         self._renew_at = 0.0
         self._due_at = 0.0
-        """The time of the next block. It counts from the end of the last one's events, not of its requests."""
+        """Monotonic time when the next block is due, counted from when the last block stopped collecting events."""
         self._revision = timeline.recorded_revision
-        """The last revision that is in a block."""
+        """The last revision added to a block."""
         self._unix_ms = timeline.unix_ms
-        """The time that the archive has for it."""
+        """The archived timestamp of that revision."""
         self._has_delayed_time = False
-        """Whether the last block needs a new writer, whose start tells readers that earlier times are uncertain."""
+        """Whether the last block needs a new writer number, which marks earlier timestamps as uncertain."""
         self.stored_revision = progress.revision = timeline.recorded_revision
-        """The last revision that is in a file, or in a gap."""
+        """The last revision covered by a stored file or a gap."""
         self.is_connected = False
-        """Whether the term has a connection to a cluster that continues the line."""
+        """Whether the term is connected to a cluster that passed the continuity check."""
         self.doubts_users = any(each.revision >= timeline.revision for each in timeline.users)
-        """Whether the last users have yet to be compared: no later revision shows that the cluster still has them."""
+        """Whether the archived users still need comparing, because no later revision rules out a rollback."""
         self.is_over = threading.Event()
 
     async def run(self, on_checked: Callable[[], object]) -> None:
-        """Check the cluster, claim the line, and record. Return after a gap or a break.
+        """Check the cluster, claim the timeline, and record revisions. Return after a gap or a break.
 
         Raises `Deposed`, `Interrupted`, or any `MeteoraError`.
         """
@@ -111,7 +114,7 @@ class Recording:
             self.is_over.set()
 
     async def _record(self, feed: Feed) -> None:
-        """Make the next block while the last one is being stored. Return if the cluster has compacted it."""
+        """Build each block while the previous one is being stored. Return if the next revisions were compacted."""
         _log.info("archiving", timeline=self.timeline.folder, after=self._revision)
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -128,16 +131,16 @@ class Recording:
                 raise errors.exceptions[0] from None
 
     def _restart_after(self, unix_ms: int) -> None:
-        """Move the writer's start past a delayed time. Raise `Interrupted` if a file already has its number.
+        """Move the writer's start past a delayed timestamp. Raise `Interrupted` if a file already uses its number.
 
-        So each term stores a block, however slow the cluster is.
+        The first block never interrupts, so each term stores a block however slow the cluster is.
         """
         if self._blocks:
             raise Interrupted
         self._writer = _writer_after(max(self._writer, min(unix_ms, now_ms() + MAX_SKEW_MS) * 1_000_000))
 
     async def _record_gap(self) -> None:
-        """A new line begins with a gap, too. The next term records from its end, while the base is being taken."""
+        """Record a gap, which also starts each new timeline. The next term resumes after it, during the base backup."""
         if self.stored_revision:
             _log.warning("revisions were compacted before they were archived", after=self.stored_revision)
         self._progress.lose_present()
@@ -145,7 +148,7 @@ class Recording:
         await asyncio.to_thread(self._put, gap, b"")
 
     async def _next_block(self, feed: Feed) -> Block:
-        """Return the next revisions, once they are due or many. Raises `HistoryGone`."""
+        """Return the next block once it is due or full. Raises `HistoryGone`."""
         encoded, leases, revisions = bytearray(), set[int](), set[int]()
         revision, arrived_ms = self._revision, 0
         while not (revisions or self._leases.has_news(revision)) or (
@@ -177,7 +180,7 @@ class Recording:
         return Block(facts, bytes(encoded))
 
     async def _is_delayed(self, times: Numbers, arrived_ms: int) -> bool:
-        """Return whether a pause, thinning or an outage may have delayed a time after the start of this writer."""
+        """Return whether a pause, downsampling or an outage may have delayed a timestamp since this writer started."""
         present_ms = now_ms()
         for before_ms, unix_ms in pairwise([self._unix_ms, *(unix_ms for _, unix_ms in times)]):
             if unix_ms <= max(before_ms + TOLERANCE_MS, self._writer // 1_000_000):
@@ -190,9 +193,9 @@ class Recording:
         return False
 
     async def _correction(self) -> Block | None:
-        """Return a block with an earlier time for the last revision, if the cluster's clock was ahead.
+        """Return a block that corrects the last revision's timestamp, if the cluster's clock was ahead.
 
-        Without a later revision, nothing else would show that to a reader.
+        Without a later revision, a reader could not otherwise detect the wrong clock.
         """
         ((revision, unix_ms),) = times = await self._times(range(self._revision, self._revision + 1))
         if self._unix_ms <= max(unix_ms, now_ms()) + JITTER_MS:
@@ -201,7 +204,7 @@ class Recording:
         return Block(Facts(revision, revision, unix_ms, times, [], [], has_all_leases=False), b"")
 
     async def _times(self, revisions: range) -> list[tuple[int, int]]:
-        """Return `Facts.times`. A revision that was compacted just now gets a later time."""
+        """Return `Facts.times`. A revision that was just compacted gets a later timestamp."""
         times: list[int] = []
         for start in range(0, len(revisions), TIMED_REVISIONS):
             request = maintenance_pb2.RevisionTimesReq(revisions=revisions[start : start + TIMED_REVISIONS])
@@ -224,7 +227,7 @@ class Recording:
         self.stored_revision = max(self.stored_revision, file.revision)
 
     def _check_claim(self) -> None:
-        """Raise `Deposed` if the claim is another writer's. Renew it if that is due."""
+        """Raise `Deposed` unless this process holds the claim. Renew the claim when due."""
         if self.timeline.read_claim().copy != self._claimant.copy:
             raise Deposed
         if time.monotonic() >= self._renew_at:
@@ -236,9 +239,9 @@ class Recording:
 
 
 class TermValidator:
-    """Admits a backup only if it begins during a term's connection, and that term records up to its revision.
+    """Accepts a backup only if it starts while the term is connected and the term archives up to its revision.
 
-    A backup has a connection of its own, which nobody has checked. See `bases.BackupValidator`.
+    A backup uses a separate connection, which has no continuity check. See `bases.BackupValidator`.
     """
 
     def __init__(self, term: Recording, check: Callable[[], object]) -> None:

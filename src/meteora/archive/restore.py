@@ -1,4 +1,4 @@
-"""Makes the data directory of a new cluster from a moment of an archive. Blocks."""
+"""Point-in-time recovery from an archive into the data directory of a new cluster. Blocks."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -16,9 +16,10 @@ from meteora.offline.restore import Saved, restore_records
 def restore_archive(
     location: Location, target: Target, root: Path, warn: Warn, **node: Any
 ) -> tuple[int, int, int, bool]:
-    """Return the revision and the time of the moment, the new cluster's first revision, and whether it has auth.
+    """Restore `target` into the data directory `root`.
 
-    `node` has the options of `restore_records`. Raises as that does, or an `ArchiveError`.
+    Return the restored revision, its timestamp, the new cluster's first revision, and whether authentication is
+    enabled. `node` holds the options of `restore_records`. Raises that function's errors, or `ArchiveError`.
     """
     place = place_of(location, target, warn)
     reached: list[int] = []

@@ -1,8 +1,9 @@
-"""Finds the revision of a time in a line, also after a clock was wrong for a while. Blocks.
+"""Mapping from a time to a revision of a timeline, tolerating a temporarily wrong clock. Blocks.
 
-A clock that jumps away and back passes some times twice: once as it runs, and once within its jump forward. That jump
-is at least as long as the step back, so a shorter step is the true one. But a quiet time looks like a jump. If the
-jump may be on either side of the step back, the time is refused.
+A clock that jumps and is later corrected crosses some times twice: once while running normally, and once within the
+forward jump. The forward jump is at least as large as the backward step, so a smaller step is the real crossing.
+However, an idle period is indistinguishable from a jump. If the jump could be on either side of the backward step, the
+time is rejected.
 """
 
 from bisect import bisect_right
@@ -17,10 +18,10 @@ from meteora.archive.layout import ArchiveTimeline
 from meteora.errors import ArchiveDamaged, ArchiveRefused
 
 JITTER_MS: Final = 2_000
-"""The greatest difference between two readings of one revision's time, if no clock is wrong."""
+"""Maximum difference in milliseconds between two readings of a revision's timestamp, given correct clocks."""
 
 WRONG_START_MS: Final = 86_400_000
-"""Time at the beginning of a line in which a step back may belong to a jump from before the line."""
+"""Initial period of a timeline in which a backward step may correct a jump from before the timeline started."""
 
 
 class Stamp(NamedTuple):
@@ -31,12 +32,12 @@ class Stamp(NamedTuple):
 
 
 def revision_at(timeline: ArchiveTimeline, unix_ms: float) -> int:
-    """Return the latest revision at a time; 0 if the line begins later. Raises `ArchiveRefused`."""
+    """Return the latest revision at a time, or 0 if the timeline starts later. Raises `ArchiveRefused`."""
     try:
         stamps = list(_stamps_of_changes(timeline, unix_ms))
     except ArchiveDamaged:
         return revision_at(timeline.listed_again(), unix_ms)
-    # The changes date a revision better than a base does, whose time may be that of another host.
+    # Prefer the timestamps in change files, because a base backup's may come from another host's clock.
     revisions, dated = [each.revision for each in timeline.bases], set[int]()
     for file in timeline.changes:
         dated.update(revisions[bisect_right(revisions, file.after) : bisect_right(revisions, file.revision)])
@@ -46,9 +47,9 @@ def revision_at(timeline: ArchiveTimeline, unix_ms: float) -> int:
 
 
 def _stamps_of_changes(timeline: ArchiveTimeline, unix_ms: float) -> Iterator[Stamp]:
-    """Yield all stamps of the files in which the clock may pass a time, and one of each other file.
+    """Yield all stamps of the files in which the clock may cross `unix_ms`, and at most one for other files.
 
-    A name has the highest time of its file. Raises `ArchiveDamaged` if a merge has removed a file.
+    A file's name carries its highest timestamp. Raises `ArchiveDamaged` if a merge has removed a file.
     """
     last = Stamp(0, -inf)
     for file, next_ms in zip(timeline.changes, [*(each.unix_ms for each in timeline.changes[1:]), inf], strict=False):
@@ -71,14 +72,14 @@ def _stamps_of_changes(timeline: ArchiveTimeline, unix_ms: float) -> Iterator[St
 
 
 def choose_revision(stamps: Sequence[Stamp], unix_ms: float, present_ms: float) -> int:
-    """Return the latest revision at a time, among stamps in the order of their revisions. Raises `ArchiveRefused`."""
+    """Return the latest revision at a time, given stamps in revision order. Raises `ArchiveRefused`."""
     revisions, times = [0, *(each.revision for each in stamps)], [-inf]
     for time in (*(each.unix_ms for each in stamps), max(present_ms, unix_ms + 1)):
         times.append(max(time, times[-1]) if time >= times[-1] - JITTER_MS else time)
     steps = [at for at, (time, later) in enumerate(pairwise(times)) if time <= unix_ms < later]
     first, last = steps[0], steps[-1]
     if first == last:
-        # A time within the jump is one at which the clock was wrong.
+        # If the requested time falls within a jump, the clock was wrong at that time.
         highest = max(times[: first + 1])
         is_jump = unix_ms - highest < highest - times[first] or times[first + 1] > min(times[first + 1 :])
         true = [] if is_jump and first else steps
@@ -99,5 +100,5 @@ def choose_revision(stamps: Sequence[Stamp], unix_ms: float, present_ms: float) 
 
 
 def _has_jump(lengths: list[float], least_ms: float) -> bool:
-    """Return whether these steps have a long one forward without one back."""
+    """Return whether the steps include a large forward jump without a matching backward step."""
     return sum(each >= least_ms for each in lengths) > sum(each <= -least_ms / 2 for each in lengths)

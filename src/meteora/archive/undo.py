@@ -1,7 +1,8 @@
-"""An undo whose earlier state comes from an archive.
+"""Undo to an earlier state that comes from an archive.
 
-This process makes the plan, by the rules and limits of `meteora.state.keyspace.undo`: it compares the archive with the
-cluster's present keys, so it needs none of the cluster's history. A node checks and applies the plan as one revision.
+This process builds the plan under the rules and limits of `meteora.state.keyspace.undo`. It compares the archive with
+the cluster's current keys, so it works after the cluster has compacted its history. A node checks the plan and applies
+it as one revision.
 """
 
 import asyncio
@@ -40,13 +41,13 @@ _T = TypeVar("_T")
 
 
 class _Compared(NamedTuple):
-    """A key at the earlier moment, and now."""
+    """A key's earlier and current state."""
 
     key: bytes
     earlier: KeyValue | None
     present: kv_pb2.KeyValue | None
     has_changed: bool = False
-    """Whether a revision after the one to take back has changed the key."""
+    """Whether the key changed again after the revision being undone."""
 
 
 class ArchiveUndo:
@@ -62,13 +63,13 @@ class ArchiveUndo:
         self._changes: dict[bytes, history_pb2.Reversal] = {}
 
     def plan(self, prefix: bytes | None, target: Target) -> UndoPlan:
-        """Return the plan that returns a prefix to a moment; without a prefix, that which takes back its revision."""
+        """Plan the rollback of `prefix` to `target`. If `prefix` is None, plan the undo of the target revision."""
         return self._run(self._of_revision(int(target.revision)) if prefix is None else self._of_prefix(prefix, target))
 
     def apply(self) -> int:
-        """Make the changes of the plan, and return the new revision. Raise `UndoConflict` if a key has changed.
+        """Apply the plan and return the new revision. Raise `UndoConflict` if a key changed since planning.
 
-        There is one attempt. After one of unknown outcome, a new plan shows whether the keys are back.
+        An attempt with an unknown outcome is not retried. A new plan shows whether it was applied.
         """
         return self._run(self._apply())
 
@@ -105,7 +106,7 @@ class ArchiveUndo:
         return plan
 
     async def _alters_plan(self, event: kv_pb2.Event) -> bool:
-        """Return whether an undo to the revision of an event has another result for its key."""
+        """Return whether undoing to the event's revision would give a different result for its key."""
         key, value = event.kv.key, None if event.type == kv_pb2.Event.DELETE else event.kv.value
         if (change := self._changes.get(key)) is not None:
             return bool(event.kv.lease) or value != (None if change.deletes else change.value)
@@ -138,7 +139,7 @@ class ArchiveUndo:
         return await self._plan(compared(), None, revision - 1)
 
     def _read_from(self, timeline: ArchiveTimeline, revision: int) -> tuple[dict[bytes, bool], set[bytes], int]:
-        """Return whether a revision deletes each of its keys, those that later ones change, and the last one read."""
+        """Return the revision's keys (True if deleted), the subset that changed later, and the last revision read."""
         events: dict[bytes, bool] = {}
         changed, last = set(), revision - 1
         try:
@@ -157,13 +158,13 @@ class ArchiveUndo:
         return events, changed, last
 
     async def _place_of(self, target: Target) -> Place:
-        # Any user may ask this, whichever keys it may read.
+        # Any user may send this request, regardless of key permissions.
         header = (await self._store.ask(LEASE_TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest())).header
         self._cluster_id = header.cluster_id
         return own_place_of(self._location, target, header.cluster_id, header.revision, self._warn)
 
     async def _ensure_continued(self, timeline: ArchiveTimeline) -> None:
-        """Look for a break that no archiver has found yet, as far as the history and the user's rights allow."""
+        """Check for a break that no archiver has recorded, as far as the history and the user's permissions allow."""
         if self._planned_at < timeline.revision:
             raise question("the cluster has lost revisions of its timeline", [timeline])
         try:
@@ -173,7 +174,7 @@ class ArchiveUndo:
             raise question(str(reason), [timeline]) from None
 
     async def _begin(self, timeline: ArchiveTimeline, key: bytes) -> None:
-        """Choose the revision of the plan. `key` is one that the user has to be allowed to read."""
+        """Fix the revision that the plan is based on. The user needs read permission for `key`."""
         header = (await self._store.ask(RANGE, rpc_pb2.RangeRequest(key=key, count_only=True))).header
         if header.cluster_id != self._cluster_id:
             raise ArchiveRefused(f"cluster {header.cluster_id:016x} has replaced {self._cluster_id:016x}")
@@ -182,7 +183,7 @@ class ArchiveUndo:
             await self._ensure_continued(timeline)
 
     async def _changed_after(self, revision: int, keys: set[bytes]) -> set[bytes]:
-        """Return those of the keys that the cluster's history has changes of after a revision."""
+        """Return the subset of `keys` that changed after `revision`, according to the cluster's history."""
         key, end = prefix_range(commonprefix(list(keys)) or b"")  # noqa: RUF071  these are keys, not paths
         request, changed = history_pb2.HistoryReq(key=key, range_end=end), set[bytes]()
         while keys and revision < self._planned_at:
@@ -194,7 +195,7 @@ class ArchiveUndo:
         return changed
 
     async def _joined(self, prefix: bytes, earlier: Iterator[KeyValue]) -> AsyncIterator[_Compared]:
-        """Yield each key of either side once, in their order."""
+        """Join the earlier and the current keys, yielding each key once in key order."""
         old = next(earlier, None)
         async for page in self._store.pages(self._planned_at, *prefix_range(prefix)):
             for present in page:

@@ -1,13 +1,15 @@
-"""Decides when a line needs a base, merges its small files, and removes those that no kept moment needs. Blocks.
+"""Archive maintenance: scheduling base backups, merging small files, and retention. Blocks.
 
-Rules, which hold at any kill, beside readers, and beside another process that does the same:
+These rules hold across crashes, with concurrent readers, and with concurrent maintenance by another process:
 
-- A merge only adds a file. A later round removes the files within it, after a listing has shown both.
-- A merged file holds successive blocks of one writer, so its name shows which files are within it.
-- No merge reaches across a base, or retention would keep deleted secrets for the whole time of that file.
-- The lists of leases at the revision of the last base stay, because only a clock says that they are older than it.
-- Retention first reads the base that replaces the older files. It removes their bases first, and the rest after.
-- A file is old only if both the wall clock and the running time say so, and by the kept time of its own line, too.
+- A merge only adds a file. A later round removes the inputs, once a listing shows both them and the output.
+- A merged file holds consecutive blocks of one writer, so its name identifies its inputs.
+- No merge spans a base backup. Otherwise deleted secrets would be retained until the whole merged file expires.
+- Lease lists at the last base backup's revision are kept, because only timestamps show that they predate it.
+- Retention first verifies the base backup that supersedes the older files. It then removes their base backup markers
+  before the other files.
+- A file expires only if it is old by both the wall clock and the running time. Its own timeline's retention period
+  applies too.
 """
 
 from bisect import bisect_left
@@ -23,36 +25,36 @@ from meteora.errors import ArchiveDamaged
 from meteora.observability.logs import get_logger
 
 BASE_MS: Final = 86_400_000
-"""Age of the last base at which a changed cluster gets a new one; half of the kept time if that is less."""
+"""Milliseconds between base backups of a changing cluster, capped at half the retention period."""
 
 BUSY_BASE_MS: Final = 3_600_000
-"""The same if the changes since the base are larger than it: a restore has to read them all."""
+"""Shorter interval for when the changes outgrow the last base backup, because a restore must read them all."""
 
 SILENCE_MS: Final = 600_000
-"""Age of its claim below which a line counts as live, however little time it keeps."""
+"""Claim age in milliseconds below which a timeline counts as live, however short its retention period."""
 
 SPANS: Final = (32_768, 1_024, 32)
-"""Blocks in a merged file at most, for each level: about five hours, ten minutes and 20 seconds of writes."""
+"""Maximum blocks per merged file at each level: about five hours, ten minutes and 20 seconds of writes."""
 
 MERGED_BYTES: Final = 32 << 20
-"""Bytes of a merged file at most."""
+"""Maximum size of a merged file."""
 
 _log = get_logger("archive")
 
 
 class Upkeep:
-    """The upkeep by one process. `check` is called between steps, and may raise an error. `now` is a fresh claim."""
+    """One process's maintenance state. `check` runs between steps and may raise. `now` is always a fresh claim."""
 
     def __init__(self, check: Callable[[], object]) -> None:
         self._check = check
         self._damaged: set[File] = set()
         """Files that this process could not read."""
         self._whole: set[Base] = set()
-        """Bases that retention has read since the last base or audit. It may fail to delete in every round."""
+        """Base backups that retention verified since the last backup or audit. Cached, as deletes may keep failing."""
         self._audit_at_ms = 0
 
     def lacks_base(self, timeline: ArchiveTimeline) -> bool:
-        """Return whether no base leads to the latest revision and users."""
+        """Return whether the latest revision and users cannot be restored from any base backup."""
         if not (usable := self._usable_bases(timeline)):
             return True
         revision = usable[-1].revision
@@ -64,7 +66,7 @@ class Upkeep:
         return revision < timeline.revision or not self._damaged.isdisjoint(_users_after(timeline, usable[-1]))
 
     def is_base_due(self, timeline: ArchiveTimeline, now: Claim) -> bool:
-        """Return whether the last base is old, and the cluster has changed since."""
+        """Return whether the last base backup is old and the cluster has changed since."""
         base = max(timeline.bases, key=lambda each: (each.revision, each.backup))
         later_bytes = sum(timeline.sizes[timeline.name(each)] for each in timeline.changes if not base.includes(each))
         is_busy = later_bytes > timeline.sizes.get(timeline.name(Backup(base.backup)), 0)
@@ -77,7 +79,7 @@ class Upkeep:
         ]
 
     def audit(self, timeline: ArchiveTimeline, now: Claim) -> None:
-        """Read the files that the present needs, unless this process has read or replaced them within a day."""
+        """Verify the files that the latest state needs, unless this process verified or replaced them within a day."""
         if now.running_ms < self._audit_at_ms or self.lacks_base(timeline):
             return
         base = self._usable_bases(timeline)[-1]
@@ -87,17 +89,17 @@ class Upkeep:
         self.note_fresh(now)
 
     def note_fresh(self, now: Claim) -> None:
-        """Note that the present needs no unread file."""
+        """Postpone the next audit, because the latest state depends on no unverified file."""
         self._audit_at_ms = now.running_ms + BASE_MS
         self._whole.clear()
 
     def remove_copies(self, timeline: ArchiveTimeline) -> None:
-        """Remove partial and merged files."""
+        """Remove partial files and the inputs of completed merges."""
         timeline.location.remove_partial_files()
         self._delete(timeline, timeline.merged)
 
     def trim(self, timeline: ArchiveTimeline, now: Claim) -> None:
-        """Remove the files before the base of the first kept moment."""
+        """Remove the files that precede the oldest base backup that retention needs."""
         if (first := self._first_kept(timeline, now)) is None:
             return
         has_later_base = any(each > first and each.backup > first.backup for each in timeline.bases)
@@ -117,7 +119,7 @@ class Upkeep:
             self._delete(timeline, old)
 
     def retire(self, other: ArchiveTimeline, own: ArchiveTimeline, now: Claim) -> None:
-        """Trim the line of another cluster or history. Remove it if it has no kept moment, and `own` has them all."""
+        """Trim another timeline, or delete it once it has expired and `own` covers the whole retention period."""
         now = now._replace(keep_ms=max(now.keep_ms, other.claim.keep_ms))
         first = self._first_kept(own, now)
         silent_ms = _age_ms(other.claim.unix_ms or other.unix_ms, other.running_ms, now)
@@ -129,7 +131,7 @@ class Upkeep:
         self._delete(other, [Break(other.breaks)])
 
     def _first_kept(self, timeline: ArchiveTimeline, now: Claim) -> Base | None:
-        """Return the base of the first kept moment; None if all are later."""
+        """Return the newest usable base backup from before the retention period, or None."""
         old = (
             each for each in self._usable_bases(timeline) if _age_ms(each.unix_ms, each.running_ms, now) >= now.keep_ms
         )
@@ -155,7 +157,7 @@ class Upkeep:
             timeline.location.delete(timeline.name(file))
 
     def merge(self, timeline: ArchiveTimeline) -> None:
-        """Join small files of changes. The newest file stays, because other copies list the names after it."""
+        """Merge small change files. The newest file is left alone, because standbys list the names after it."""
         files = sorted(timeline.changes)
         for span in SPANS:
             for group in self._groups(timeline, files, span):
@@ -196,10 +198,10 @@ class Upkeep:
 
 
 def _age_ms(unix_ms: int, running_ms: int, now: Claim) -> int:
-    """Return the lower age by the two clocks. A time that is far ahead must not keep a file for ever."""
+    """Return the lesser of the wall-clock and running-time ages. A far-future timestamp must not pin a file."""
     return min(abs(now.unix_ms - unix_ms), now.running_ms - running_ms)
 
 
 def _users_after(timeline: ArchiveTimeline, base: Base) -> list[UsersFile]:
-    """Return the file of the latest users, unless the base has them."""
+    """Return the latest user file, if it is newer than the base backup."""
     return [each for each in timeline.users[-1:] if (each.revision, each.unix_ms) > base[:2]]

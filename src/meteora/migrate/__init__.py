@@ -1,1 +1,1 @@
-"""Copies of a store from an etcd, and to one. `copying` is the entry."""
+"""Live copying of a store from or to etcd. `copying` is the entry point."""

@@ -1,9 +1,9 @@
-"""Copies all data of a store with etcd's API to another one, and follows its changes until it is stopped.
+"""A live copy between two stores with etcd's API, which follows the source's changes until it is stopped.
 
-It copies the keys as they are at one revision, and then the events of all later revisions, each after its lease. When
-stopped, the copier asks the source for its revision. Once the copy has reached it, the copier compares both stores.
+The copier transfers all keys at one revision, then replays all later events, granting their leases first. When stopped,
+it reads the source's revision, catches up to it, and compares both stores.
 
-Rule: a copy ends without an error only if that comparison has found no difference.
+Rule: a copy succeeds only if that comparison finds no difference.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from meteora.client.async_client import AsyncClient
 
 LIST_SECONDS: Final = 5.0
-"""Seconds between two lists of the source's leases."""
+"""Seconds between polls of the source's lease list."""
 
 
 class Copied(NamedTuple):
@@ -37,7 +37,7 @@ class Copied(NamedTuple):
 
 
 class Copier:
-    """One copy of `source` in the store `target_store`, which `target` fills."""
+    """A job that copies `source` to `target_store`, writing through `target`."""
 
     def __init__(
         self, source: EtcdStore, target: CopyTarget, target_store: EtcdStore, warn: Warn = lambda _: None
@@ -48,9 +48,9 @@ class Copier:
         self._warn = warn
         self._leases = CopiedLeases(source, target_store)
         self.revision = 0
-        """The last revision of the source that is copied."""
+        """The last source revision that was copied."""
         self.compared_keys = 0
-        """Keys that were equal in both stores at the end."""
+        """The number of keys that the final comparison verified."""
 
     async def run(self, stopped: asyncio.Event, on_begun: Callable[[Copied], object]) -> int:
         """Copy until `stopped` is set. Return the last revision of the source that was copied.
@@ -69,7 +69,7 @@ class Copier:
         return self.revision
 
     async def _copy_keys(self) -> Copied:
-        """Copy all keys as they are at one revision, and all leases."""
+        """Copy all keys at one revision, and all leases."""
         if not await self._target_store.has_auth() and await self._source.has_auth():
             self._warn("auth is enabled at the source, but not in the copy: every client can read and change its keys")
         revision, count = await self._source.revision(), 0
@@ -84,7 +84,7 @@ class Copier:
         return Copied(revision, count, len(self._leases))
 
     async def _follow(self, stopped: asyncio.Event) -> None:
-        """Repeat all later revisions, at least up to the one that the source has when `stopped` is set."""
+        """Replay later revisions, at least up to the source's revision at the time `stopped` is set."""
         last, list_at = inf, monotonic() + LIST_SECONDS
         with closing(Feed(self._source, self.revision)) as feed:
             while self.revision < last:
@@ -116,6 +116,6 @@ class Copier:
 
 
 def store_of(client: "AsyncClient | Client", warn: Warn = lambda _: None) -> EtcdStore:
-    """Return the cluster of a client as a store, by connections of its own."""
+    """Return a store for the client's cluster, with its own connections."""
     calls = client._calls  # noqa: SLF001  the same cluster and login
     return EtcdStore(calls.target, calls.login, warn)

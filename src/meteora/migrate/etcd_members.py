@@ -1,4 +1,4 @@
-"""Reads the status and a snapshot of each voter of a running etcd. No request changes its data."""
+"""Read-only requests for the status and a snapshot of each voter in a running etcd cluster."""
 
 import asyncio
 from collections.abc import Callable
@@ -17,19 +17,19 @@ from meteora.pb.etcd import rpc_pb2
 
 
 class Fetched(NamedTuple):
-    """The answers of a cluster."""
+    """The responses from a cluster."""
 
     members: list[rpc_pb2.Member]
     snapshots: list[tuple[rpc_pb2.StatusResponse, BinaryIO]]
-    """One for each member that has answered."""
+    """The status and snapshot of each member that responded."""
     silent: list[str]
-    """The endpoints without an answer, each with the cause."""
+    """The endpoints that failed, each with the cause."""
     nodes: list[str]
-    """The endpoints at which Meteora serves."""
+    """The endpoints that run Meteora instead of etcd."""
 
 
 async def fetch_members(client: AsyncClient, new_file: Callable[[], BinaryIO]) -> Fetched:
-    """Ask the client's endpoints, and then the other voters' client URLs. Raises a `RequestError` or `OSError`."""
+    """Query the client's endpoints, then the other voters' client URLs. Raises `RequestError` or `OSError`."""
     given, fetched = client._calls, Fetched([], [], [], [])  # noqa: SLF001  the same TLS and login
     found: dict[tuple[int, int], tuple[AsyncCalls, rpc_pb2.StatusResponse]] = {}
 
@@ -60,7 +60,7 @@ async def fetch_members(client: AsyncClient, new_file: Callable[[], BinaryIO]) -
                 is_needed = not member.isLearner and all(member_id != member.ID for _, member_id in found)
                 if is_needed and endpoint not in given.target.endpoints:
                     await visit(endpoint)
-        # All at once, so that no compaction comes between them.
+        # Fetch the snapshots concurrently, to avoid a compaction between them.
         files = await asyncio.gather(*(_save(calls, new_file()) for calls, _ in found.values()))
     fetched.snapshots.extend(zip((status for _, status in found.values()), files, strict=True))
     return fetched
@@ -69,7 +69,7 @@ async def fetch_members(client: AsyncClient, new_file: Callable[[], BinaryIO]) -
 async def _save(calls: AsyncCalls, file: BinaryIO, *, may_retry: bool = True) -> BinaryIO:
     (endpoint,) = calls.target.endpoints
     try:
-        # A stream does not log in. With the alarm CORRUPT, this read fails after its login.
+        # Opening a stream does not log in, so read first. Under a CORRUPT alarm, the read fails after the login.
         await calls.ask(RANGE, rpc_pb2.RangeRequest(key=ALL, count_only=True))
     except RequestError as error:
         if isinstance(error, Unauthenticated):

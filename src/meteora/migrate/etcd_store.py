@@ -1,4 +1,4 @@
-"""A store with etcd's API, an etcd or a Meteora cluster, as a copy from one to the other uses it by the client."""
+"""Client access to a store with etcd's API, either etcd or Meteora, for copying and archiving."""
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Sequence
@@ -20,34 +20,34 @@ from meteora.errors import ChangeRefused, InvalidRequest, RequestError
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 
 ATTEMPT_SECONDS: Final = 10.0
-"""Seconds without a byte of a page or an event, before the copier asks for it in another way."""
+"""Seconds without data for a page or a watch before the copier retries with different parameters."""
 REQUEST_TIMEOUT_SECONDS: Final = 60.0
-"""Seconds for a store to answer. A copy that fails must start from the beginning."""
+"""Request timeout in seconds. It is generous because a failed copy must start over."""
 SILENCE_SECONDS: Final = 3.0
-"""Seconds without an answer after which the user gets a warning."""
+"""Seconds without a response before the user gets a warning."""
 
 PAGE_BYTES: Final = 1 << 20
 MAX_PAGE_BYTES: Final = 16 << 20
-"""Intended and greatest size of a page. An etcd limits pages by keys, so a longer one is dropped for a shorter one."""
+"""Target and maximum page size. etcd limits pages only by key count, so an oversized page is retried smaller."""
 FIRST_PAGE_KEYS: Final = 16
 MAX_PAGE_KEYS: Final = 1_000
-"""Keys in a page. An etcd loads all their values at once, however long these are."""
+"""Initial and maximum keys per page. etcd loads all values of a page at once, regardless of their size."""
 PAGES_AHEAD: Final = 8
 POSITION_BYTES: Final = 256
-"""Bytes at the beginning of a key that count for the distance between keys."""
+"""Leading bytes of a key that are used to estimate the distance between keys."""
 
 NAMED_BYTES: Final = 200
-"""Bytes of a key in a message."""
+"""Maximum bytes of a key shown in a message."""
 
 ALL: Final = b"\x00"
-"""The lowest key. As the end of a range, all keys from its start on."""
+"""The lowest key. As a range end, it means no upper bound."""
 
 Warn = Callable[[str], object]
-"""Shows a warning to the user."""
+"""A callback that shows a warning to the user."""
 
 
 def named(key: bytes) -> str:
-    """Return a key as a message names it."""
+    """Format a key for a message."""
     return f"key {repr(key[:NAMED_BYTES])[1:]}{'...' if len(key) > NAMED_BYTES else ''}"
 
 
@@ -56,29 +56,29 @@ def _position(key: bytes) -> int:
 
 
 def _ahead(key: bytes, distance: int) -> bytes:
-    """Return the end of a range at a distance from `key`; `ALL` if there is no such key."""
+    """Return the range end at `distance` after `key`, or `ALL` if the distance is 0 or overflows."""
     end = _position(key) + distance
     return end.to_bytes(POSITION_BYTES) if distance and end.bit_length() <= 8 * POSITION_BYTES else ALL
 
 
 class EtcdStore:
-    """One store. To be used on one event loop."""
+    """A client for one store. Use it from a single event loop."""
 
     def __init__(self, target: Target, login: Login, warn: Warn = lambda _: None, routes: Routes | None = None) -> None:
-        """`login` has a name and a password, or neither. `warn` reports when the store stops answering."""
+        """`login` has a user name and a password, or neither. `warn` reports when the store stops responding."""
         self.calls = AsyncCalls(target, login, REQUEST_TIMEOUT_SECONDS, routes)
         self.name = ",".join(target.endpoints)
         self._warn = warn
         self._is_silent = False
         self.cluster_id = 0
-        """The cluster that has answered `revision` first."""
+        """The cluster id from the first response to `revision`."""
 
     async def close(self) -> None:
-        """End all connections."""
+        """Close all connections."""
         await self.calls.pool.close()
 
     async def ask(self, method: Method[RequestT, AnswerT], request: RequestT, parallel: int = 1) -> AnswerT:
-        """Return the response to a request. `parallel` such requests share the link. Raises a `RequestError`."""
+        """Send a request. The timeout allows for `parallel` such uploads sharing the link. Raises `RequestError`."""
         upload_seconds = int(transfer_seconds(parallel * request.ByteSize()))
         warning = asyncio.get_running_loop().call_later(
             SILENCE_SECONDS + upload_seconds, self._note_silence, method.name
@@ -101,7 +101,7 @@ class EtcdStore:
             self._warn(f"no answer to the {name} from {self.name}: trying for {REQUEST_TIMEOUT_SECONDS:g} s")
 
     async def revision(self) -> int:
-        """Return the latest revision. Raise a `RequestError`, also if another cluster answers than before."""
+        """Return the latest revision. Raise `RequestError` on failure, or if the cluster id has changed."""
         header = (await self.ask(RANGE, rpc_pb2.RangeRequest(key=ALL, count_only=True))).header
         self.cluster_id = self.cluster_id or header.cluster_id
         if header.cluster_id != self.cluster_id:
@@ -109,11 +109,11 @@ class EtcdStore:
         return header.revision
 
     async def has_auth(self) -> bool:
-        """Return whether auth is enabled. Raise a `RequestError`."""
+        """Return whether authentication is enabled. Raises `RequestError`."""
         await self.revision()
         if self.calls.login.has_token:
             return True
-        # A certificate may name the user. etcd 3.4 has no AuthStatus, but says why it rejects a login.
+        # A client certificate may identify the user. etcd 3.4 has no AuthStatus, so check why an empty login fails.
         try:
             await self.ask(ETCD_AUTHENTICATE, rpc_pb2.AuthenticateRequest())
         except (ChangeRefused, InvalidRequest) as error:
@@ -123,10 +123,10 @@ class EtcdStore:
     async def pages(
         self, revision: int, key: bytes = ALL, end: bytes = ALL
     ) -> AsyncGenerator[Sequence[kv_pb2.KeyValue], None]:
-        """Yield all keys, or a range, as they are at a revision, in their order. Raise a `RequestError`.
+        """Yield pages of all keys, or of a range, at `revision` in key order. Raises `RequestError`.
 
-        An etcd counts all keys of a range for each page. So a range ends some pages ahead, as the last page suggests:
-        without an end, the time would grow with the square of the keys.
+        etcd counts all keys in the range for every page, so unbounded ranges would take quadratic time. Each request
+        therefore ends a few pages ahead, as estimated from the previous page.
         """
         request = rpc_pb2.RangeRequest(key=key, limit=FIRST_PAGE_KEYS, revision=revision)
         last, width, pages_ahead = b"", 0, PAGES_AHEAD
@@ -142,7 +142,8 @@ class EtcdStore:
                 continue
             last = page.kvs[-1].key
             width, pages_ahead = _position(last) - _position(page.kvs[0].key), PAGES_AHEAD
-            # Meteora rejects a start beyond the length of a key. The page then repeats one key, so it needs two.
+            # Meteora rejects a range start above the maximum key length. In that case the next page repeats one key, so
+            # the limit is at least 2.
             request.key = last if len(last) == MAX_KEY_BYTES else last + b"\x00"
             request.limit = min(len(page.kvs) * PAGE_BYTES // page.ByteSize() + 2, 2 * request.limit, MAX_PAGE_KEYS)
 
@@ -163,6 +164,6 @@ class EtcdStore:
     async def open(
         self, method: Method[RequestT, ReplyT], request: RequestT, *, has_more: bool = False
     ) -> BidiStream[RequestT, ReplyT] | Failure:
-        """Make one attempt to begin a call, at the member that the client asks first."""
+        """Make one attempt to open a call to the client's preferred member."""
         endpoint = self.calls.routes.order(self.calls.clock(), is_read=True)[0]
         return await open_stream(self.calls, endpoint, method, request, has_more=has_more)

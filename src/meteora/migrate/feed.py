@@ -1,4 +1,4 @@
-"""The client's watch of all keys, for a reader that must have each revision: a copy, or an archive."""
+"""A watch on all keys for consumers that must see every revision: the copier and the archiver."""
 
 import asyncio
 from bisect import bisect_left
@@ -13,13 +13,13 @@ from meteora.migrate.etcd_store import ALL, ATTEMPT_SECONDS, REQUEST_TIMEOUT_SEC
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 
 MAX_WAITING_BYTES: Final = 4 << 20
-"""Bytes of events that are returned together, unless one response or revision has more."""
+"""Maximum bytes of events per batch. The last response or revision may exceed it."""
 
 WAIT_SECONDS: Final = 0.2
-"""Longest wait for the next response."""
+"""Maximum seconds to wait for the next response."""
 
 CHECK_SECONDS: Final = 1.0
-"""Seconds between reads of a quiet source's revision."""
+"""Seconds between revision checks on an idle source."""
 
 CONNECT_SECONDS: Final = REQUEST_TIMEOUT_SECONDS
 
@@ -27,8 +27,8 @@ CONNECT_SECONDS: Final = REQUEST_TIMEOUT_SECONDS
 class Feed(ChangeStream):
     """The revisions of `source` after `revision`.
 
-    A feed takes responses in fragments, because an etcd sends 1,000 revisions at once, however large. It reads the
-    source's revision instead of asking for progress, and fails if a revision does not come.
+    The feed requests fragmented responses, because etcd sends up to 1,000 revisions at once regardless of size. It
+    polls the source's revision instead of requesting progress notifications, and fails if a revision never arrives.
     """
 
     def __init__(self, source: EtcdStore, revision: int, check_seconds: float = CHECK_SECONDS) -> None:
@@ -36,19 +36,19 @@ class Feed(ChangeStream):
         self._source = source
         self._check_seconds = check_seconds
         self.quiet_at = -inf
-        """The last time of `monotonic` at which the source was known to have no later revision."""
+        """The last monotonic time at which the feed was known to be caught up."""
         self._incomplete: list[kv_pb2.Event] = []
         """Events of the revision that the next fragment may continue."""
         self._taken_bytes = 0
         self._check_at = 0.0
         self._behind_since: float | None = None
-        """Time since which the source has a later revision, and has sent no byte of an event."""
+        """Monotonic time since which the feed has been behind the source without receiving any data."""
         self._received_bytes = 0
-        """The stream's count at the last check."""
+        """The stream's received byte count at the last check."""
         self._has_stalled = False
 
     async def next(self) -> list[kv_pb2.Event]:
-        """Return the events of the next revisions; none if the source is quiet. Raise a `RequestError`."""
+        """Return the events of the next revisions, or an empty list if none arrive. Raises `RequestError`."""
         if self._stream is None:
             await self.connect()
         events: list[kv_pb2.Event] = []
@@ -62,10 +62,10 @@ class Feed(ChangeStream):
         return events
 
     async def connect(self) -> None:
-        """Begin a watch. Raise a `RequestError` if no member serves one in time."""
+        """Open the watch. Raise `RequestError` if no member accepts it in time."""
         await self._check()
         self._cluster_id = self._source.cluster_id
-        # The time in which an etcd makes a fragment grows with the square of its events: that may be the stall.
+        # etcd's time to build a fragment is quadratic in its event count, which may have caused the stall.
         self._create.fragment = not self._has_stalled
         try:
             async with asyncio.timeout(CONNECT_SECONDS):
@@ -74,12 +74,12 @@ class Feed(ChangeStream):
             raise NotApplied(f"{self._source.name}: no member accepted a watch within {CONNECT_SECONDS:g} s") from None
 
     def close(self) -> None:
-        """End the watch. The next one reads an incomplete revision again."""
+        """Close the watch. The next watch rereads any incomplete revision."""
         super().close()
         self._incomplete = []
 
     def skip_to(self, revision: int) -> None:
-        """Leave out no revision, whatever progress the source reports."""
+        """Ignore progress notifications, so that no revision is skipped."""
 
     def _events_of(self, response: rpc_pb2.WatchResponse) -> Sequence[kv_pb2.Event]:
         """Return the events of the revisions that a response completes."""
@@ -97,7 +97,7 @@ class Feed(ChangeStream):
         return events[:end]
 
     async def _check(self) -> None:
-        """Tell a quiet source from a stalled watch, such as that of a member which is cut off."""
+        """Distinguish an idle source from a stalled watch, such as one on a partitioned member."""
         revision, now = await self._source.revision(), monotonic()
         self._check_at = now + self._check_seconds
         if revision < self._revision:

@@ -1,10 +1,10 @@
-"""The leases of a store, kept the same in a copy of it.
+"""Mirroring of a store's leases to its copy.
 
-Owners renew their leases at the source until they switch to the copy. So the copier renews them in the copy. If a lease
-ended there, it would delete keys that the source still has.
+Clients renew their leases at the source until they switch over, so the copier renews the leases in the copy. A lease
+that expired there would delete keys that the source still has.
 
-Rule: only events delete keys. A list of leases belongs to no revision, and a member may answer it from an old state.
-So a lease that the list lacks ends in the copy only once it has no keys there.
+Rule: only events delete keys. A lease list is not tied to a revision, and a member may serve a stale one. A lease
+missing from the list is therefore revoked in the copy only once it has no keys there.
 """
 
 import asyncio
@@ -20,22 +20,22 @@ from meteora.migrate.etcd_store import EtcdStore
 from meteora.pb.etcd import rpc_pb2
 
 STEP_SECONDS: Final = 0.25
-"""Seconds between two checks for leases that are due."""
+"""Seconds between checks for leases that need renewal."""
 
 RENEWALS: Final = 3
-"""Renewals within the time to live of a lease."""
+"""Renewals per TTL period."""
 
 ENDED_TTL_SECONDS: Final = 60
-"""Time to live in the copy for a lease that has ended at the source, while later events still refer to it."""
+"""Fallback TTL for a lease that is gone at the source, but that keys or events still refer to."""
 
 AT_ONCE: Final = 100
-"""Requests about leases at a time."""
+"""Maximum concurrent lease requests."""
 
 _Item = TypeVar("_Item")
 
 
 async def for_each(work: Callable[[_Item], Awaitable[None]], items: Iterable[_Item], at_once: int = AT_ONCE) -> None:
-    """Do `work` for several items at a time. The first error cancels the rest."""
+    """Run `work` on the items with bounded concurrency. The first error cancels the rest."""
     left = list(items)
 
     async def worker() -> None:
@@ -51,21 +51,21 @@ async def for_each(work: Callable[[_Item], Awaitable[None]], items: Iterable[_It
 
 
 async def ttl_at(store: EtcdStore, lease: int) -> int:
-    """Return the seconds that a lease was granted for; 0 if it has ended."""
+    """Return a lease's granted TTL in seconds, or 0 if the lease no longer exists."""
     return (await store.ask(LEASE_TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=lease))).grantedTTL
 
 
 @dataclass(slots=True)
 class _Lease:
-    """A lease of the copy."""
+    """A lease in the copy."""
 
     ttl_seconds: int
     renew_at: float
-    """Time of the next renewal, in seconds of `monotonic`."""
+    """Monotonic time of the next renewal, in seconds."""
 
 
 class CopiedLeases:
-    """The leases of `source`, copied to `target`. One task runs `keep`; the one that writes keys calls the rest."""
+    """The leases of `source`, copied to `target`. One task runs `keep`; the task that writes keys calls the rest."""
 
     def __init__(self, source: EtcdStore, target: EtcdStore) -> None:
         self._source = source
@@ -76,43 +76,43 @@ class CopiedLeases:
         return len(self._leases)
 
     async def ensure(self, leases: Iterable[int]) -> None:
-        """Grant the leases that the copy lacks, with the time to live that they have at the source."""
+        """Grant the leases that the copy lacks, with their TTLs from the source."""
         await for_each(self._grant, {each for each in leases if each and each not in self._leases})
 
     async def list_anew(self) -> None:
-        """Copy new leases of the source, and revoke the ended ones that have no keys in the copy."""
+        """Copy the source's new leases, and revoke leases that are gone at the source and have no keys in the copy."""
         listed = {each.ID for each in (await self._source.ask(LEASES, rpc_pb2.LeaseLeasesRequest())).leases}
         await self.ensure(listed)
         await for_each(self._revoke_unused, self._leases.keys() - listed)
 
     async def compare(self) -> None:
-        """Raise a `RequestError` if a lease with keys has another time to live at the source. Correct other leases."""
+        """Regrant leases whose TTL differs from the source's. Raise `RequestError` if such a lease has keys."""
         await for_each(self._compare, self._leases)
 
     async def keys(self, lease: int) -> list[bytes]:
-        """Return the keys of a lease in the copy, in their order."""
+        """Return the sorted keys attached to a lease in the copy."""
         found = await self._target.ask(LEASE_TIME_TO_LIVE, rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True))
         return sorted(found.keys)
 
     async def revoke(self, lease: int) -> None:
-        """End a lease in the copy, with its keys."""
+        """Revoke a lease in the copy, which deletes its keys."""
         del self._leases[lease]
         try:
             await self._target.ask(LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease))
         except (LeaseLost, OutcomeUnknown):
-            # An etcd rejects a repeated revocation if the first one was applied.
+            # etcd rejects a retried revocation if the first attempt was applied.
             if await ttl_at(self._target, lease):
                 raise
 
     async def keep(self) -> None:
-        """Renew the leases of the copy until cancelled. This never waits for the source, which may be away."""
+        """Renew the copy's leases until cancelled. Never waits for the source, which may be unavailable."""
         while True:
             now = monotonic()
             await for_each(self._renew, (lease for lease, each in self._leases.items() if each.renew_at <= now))
             await asyncio.sleep(STEP_SECONDS)
 
     async def renew(self) -> None:
-        """Renew all leases. Raise `LeaseLost` if one has ended."""
+        """Renew all leases. Raise `LeaseLost` if one has expired."""
         await for_each(self._renew, self._leases)
 
     async def _grant(self, lease: int) -> None:
@@ -121,7 +121,7 @@ class CopiedLeases:
         try:
             await self._target.ask(LEASE_GRANT, rpc_pb2.LeaseGrantRequest(ID=lease, TTL=ttl_seconds))
         except ChangeRefused:
-            # The lease exists: an earlier attempt was answered too late, or the store had it before.
+            # The lease exists: either a timed-out attempt was applied, or the target already had it.
             if await ttl_at(self._target, lease) != ttl_seconds:
                 raise ChangeRefused(f"the target has lease {lease:x} with a different TTL: revoke it") from None
             renew_at = 0.0
@@ -143,7 +143,7 @@ class CopiedLeases:
         known = self._leases.get(lease)
         response = await self._target.ask(LEASE_KEEP_ALIVE, rpc_pb2.LeaseKeepAliveRequest(ID=lease))
         if known is None or self._leases.get(lease) is not known:
-            # The copier has revoked it.
+            # The copier revoked the lease concurrently.
             return
         if not response.TTL:
             raise LeaseLost(f"lease {lease:x} has expired in the copy but not at the source", lease)

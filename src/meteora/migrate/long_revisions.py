@@ -1,7 +1,8 @@
-"""Repeats a revision whose events are too many for one request.
+"""Replay of a revision that has too many events for one request.
 
-One short request has made such a revision: deletes of ranges, or the end of a lease. The copy has the keys as they were
-before it. So this module can find a request with the same events, and the revision stays atomic in the copy.
+Such a revision comes from one small request: range deletes or a lease revocation. The copy holds the keys as they were
+before that revision. This module can therefore derive a request that produces the same events, which keeps the revision
+atomic in the copy.
 """
 
 from collections.abc import Sequence
@@ -17,14 +18,14 @@ from meteora.migrate.leases import CopiedLeases
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 
 TXN_OPERATIONS: Final = 128
-"""Operations in one transaction that Meteora takes, and an etcd by default."""
+"""Maximum operations per transaction: the default limit of both Meteora and etcd."""
 
 PAGE_KEYS: Final = 500
-"""Keys of the copy that are compared with deleted ones at a time."""
+"""Page size for comparing the copy's keys with the deleted keys."""
 
 
 async def repeat_by_cause(copy: EtcdStore, leases: CopiedLeases, events: Sequence[kv_pb2.Event]) -> bool:
-    """Repeat one revision in a Meteora cluster. Return False, and change nothing, if no request has these events."""
+    """Replay one revision on Meteora. Return False, changing nothing, if no single request produces these events."""
     revision = events[0].kv.mod_revision
     first = await copy.ask(RANGE, rpc_pb2.RangeRequest(key=events[0].kv.key, keys_only=True))
     ensure_revision(first.header.revision, revision - 1)
@@ -61,7 +62,7 @@ def ensure_revision(found: int, expected: int) -> None:
 
 
 async def _operations(copy: EtcdStore, events: Sequence[kv_pb2.Event]) -> list[rpc_pb2.RequestOp]:
-    """Return the operations of a transaction with these events, in their order; none if they are too many."""
+    """Return transaction operations that produce these events in order, or an empty list if too many are needed."""
     operations: list[rpc_pb2.RequestOp] = []
     put_keys = [each.kv.key for each in events if not is_delete(each)]
     for are_deletes, group in groupby(events, is_delete):
@@ -79,7 +80,7 @@ async def _operations(copy: EtcdStore, events: Sequence[kv_pb2.Event]) -> list[r
 
 
 async def _last_of_range(copy: EtcdStore, keys: Sequence[bytes], last: int, bound: bytes | None) -> int:
-    """Return the index up to which `keys`, from `last` on, are neighbours in the copy and below `bound`."""
+    """Return the last index of the run of `keys`, from `last`, that is contiguous in the copy and below `bound`."""
     while len(page := keys[last : last + PAGE_KEYS]) > 1:
         request = rpc_pb2.RangeRequest(key=page[0], range_end=_after(max(page)), limit=len(page), keys_only=True)
         found = [each.key for each in (await copy.ask(RANGE, request)).kvs]
@@ -91,5 +92,5 @@ async def _last_of_range(copy: EtcdStore, keys: Sequence[bytes], last: int, boun
 
 
 def _after(key: bytes) -> bytes:
-    """Return the next key that Meteora can have."""
+    """Return the next possible key within Meteora's key length limit."""
     return key + b"\x00" if len(key) < MAX_KEY_BYTES else end_of_prefix(key)

@@ -1,4 +1,4 @@
-"""Stores that can become copies of another one. A Meteora cluster copies revisions, too; an etcd only keys."""
+"""Copy targets. A Meteora target preserves the source's revisions, whereas an etcd target assigns its own."""
 
 from abc import abstractmethod
 from collections.abc import Iterable, Iterator, Sequence
@@ -18,43 +18,43 @@ from meteora.migrate.long_revisions import TXN_OPERATIONS, delete_of, is_delete,
 from meteora.pb.etcd import copy_pb2, kv_pb2, rpc_pb2
 
 REQUEST_BYTES: Final = 1 << 20
-"""Bytes of keys and values in one request, unless a single one is longer."""
+"""Maximum bytes of keys and values per request, unless a single pair or revision is larger."""
 
 REQUEST_ITEMS: Final = 500
-"""Keys or events in one request, unless a single revision has more."""
+"""Maximum keys or events per request, unless a single revision has more."""
 
 MAX_TRANSACTIONS: Final = 8
-"""Transactions with different keys that an etcd processes at a time."""
+"""Maximum concurrent transactions sent to etcd, each with different keys."""
 
 _REPEATABLE: Final = replace(TRANSACTION, is_harmless=lambda _: True)
-"""The copier is the only writer, and its final comparison would find a write that an etcd has applied late."""
+"""A retryable transaction. The copier is the only writer, and its final comparison would detect a late write."""
 
 _Item = TypeVar("_Item", bound=Message)
 
 
 class CopyTarget(Protocol):
-    """A store that becomes a copy."""
+    """The destination of a copy."""
 
     keeps_revisions: bool
-    """Whether the store and its keys have the revisions of the source."""
+    """Whether the target preserves the source's revisions."""
 
     @abstractmethod
     async def take_keys(self, revision: int, keys: Sequence[kv_pb2.KeyValue]) -> None:
-        """Store some of the keys as they are at `revision`."""
+        """Store one page of the keys at `revision`."""
 
     @abstractmethod
     async def end_keys(self, revision: int) -> None:
-        """Finish after the last keys."""
+        """Finish the initial copy after the last page."""
 
     @abstractmethod
     async def take_events(self, events: Sequence[kv_pb2.Event], leases: CopiedLeases) -> None:
-        """Repeat the events of whole revisions: one list of `in_parts`."""
+        """Replay one batch from `in_parts`, which contains only complete revisions."""
 
 
 def in_parts(
     items: Iterable[Sequence[_Item]], max_items: int = REQUEST_ITEMS, max_bytes: int = REQUEST_BYTES
 ) -> Iterator[list[_Item]]:
-    """Join sequences to lists that fit into one request. No sequence is split."""
+    """Combine sequences into batches that fit in one request, without splitting a sequence."""
     part: list[_Item] = []
     size_bytes = 0
     for each in items:
@@ -69,7 +69,7 @@ def in_parts(
 
 
 def by_revision(events: Iterable[kv_pb2.Event]) -> Iterator[list[kv_pb2.Event]]:
-    """Return the events of each revision."""
+    """Group events by revision."""
     return (list(each) for _, each in groupby(events, lambda event: event.kv.mod_revision))
 
 
@@ -82,18 +82,18 @@ class MeteoraTarget(CopyTarget):
         self._store = store
 
     async def take_keys(self, revision: int, keys: Sequence[kv_pb2.KeyValue]) -> None:
-        """Store some of the keys, with their revisions."""
+        """Store one page of keys, preserving their revisions."""
         for part in in_parts([each] for each in keys):
             _ensure_short(part)
             with _naming_longest(part):
                 await self._store.ask(COPY, copy_pb2.CopyReq(revision=revision, keys=part))
 
     async def end_keys(self, revision: int) -> None:
-        """Set the revision, which a store without keys has, too."""
+        """Set the revision, which is needed even if the source has no keys."""
         await self._store.ask(COPY, copy_pb2.CopyReq(revision=revision))
 
     async def take_events(self, events: Sequence[kv_pb2.Event], leases: CopiedLeases) -> None:
-        """Repeat the events, with their revisions."""
+        """Replay the events, preserving their revisions."""
         _ensure_short(each.kv for each in events)
         events = [each for revision in by_revision(events) for each in _once_each(revision)]
         lengths = [len(each.kv.key) for each in events if is_delete(each)]
@@ -104,15 +104,14 @@ class MeteoraTarget(CopyTarget):
 
 
 class EtcdTarget(CopyTarget):
-    """An etcd without keys. Its revisions are its own."""
+    """An empty etcd cluster. It assigns its own revisions."""
 
     keeps_revisions = False
 
     def __init__(self, store: EtcdStore) -> None:
         self._store = store
         self._leased: list[kv_pb2.KeyValue] = []
-        """Keys with leases, which are put last and in order of creation, because clients wait for locks in that order.
-        """
+        """Keys with leases. They are written last, in creation order, because lock waiters queue in that order."""
 
     async def ensure_empty(self) -> None:
         """Raise `ChangeRefused` if there are keys: the copy would mix with them."""
@@ -133,7 +132,7 @@ class EtcdTarget(CopyTarget):
             await self._put([each])
 
     async def take_events(self, events: Sequence[kv_pb2.Event], leases: CopiedLeases) -> None:  # noqa: ARG002
-        """Repeat the events. A revision with too many events for one transaction becomes several."""
+        """Replay the events. A revision that is too large for one transaction is split into several."""
         for revision in by_revision(events):
             for part in in_parts(([each] for each in revision), TXN_OPERATIONS):
                 operations = (delete_of(each.kv.key) if is_delete(each) else put_of(each.kv) for each in part)
@@ -147,7 +146,7 @@ class EtcdTarget(CopyTarget):
 
 @contextmanager
 def _naming_longest(pairs: Iterable[kv_pb2.KeyValue]) -> Iterator[None]:
-    """Add the longest pair of a request to the error if the request exceeds a limit."""
+    """Add the request's largest key-value pair to an `InvalidRequest` error, such as an exceeded size limit."""
     try:
         yield
     except InvalidRequest as error:
@@ -157,19 +156,19 @@ def _naming_longest(pairs: Iterable[kv_pb2.KeyValue]) -> Iterator[None]:
 
 
 def _ensure_short(pairs: Iterable[kv_pb2.KeyValue]) -> None:
-    """Reject a key that no request to Meteora could name."""
+    """Reject keys that exceed Meteora's key length limit."""
     for each in pairs:
         if len(each.key) > MAX_KEY_BYTES:
             raise InvalidRequest(f"can't copy {named(each.key)}: it has {len(each.key)} bytes, above {MAX_KEY_BYTES}")
 
 
 def _once_each(revision: Iterable[kv_pb2.Event]) -> Iterable[kv_pb2.Event]:
-    """Return one event for each key. An etcd overlooks some transactions that change a key twice."""
+    """Return one event per key. etcd fails to reject some transactions that change a key twice."""
     events: dict[bytes, kv_pb2.Event] = {}
     for each in revision:
         key = each.kv.key
         if events.pop(key, None) is not None and not is_delete(each):
-            # One put would give the key another version.
+            # A single put would give the key a different version.
             raise InvalidRequest(f"can't copy {named(key)}: revision {each.kv.mod_revision} changes it twice")
         events[key] = each
     return events.values()

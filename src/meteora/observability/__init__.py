@@ -1,1 +1,1 @@
-"""Logs, metrics and events of a node. All packages but the core use this one; it imports none of them."""
+"""Logs, metrics and events of a node. The Raft core does not use this package."""

@@ -1,6 +1,6 @@
-"""The file of the audit log, written by a thread of its own.
+"""The audit log file, written by a dedicated thread.
 
-Rule: other users of the host lose their rights to a file that exists, because its lines name keys and users.
+Rule: world permissions are removed from an existing file, because its lines contain keys and user names.
 """
 
 import os
@@ -14,13 +14,13 @@ from meteora.observability.log_file import LogFile
 from meteora.observability.logs import get_logger
 
 MAX_WAITING_BYTES: Final = 16 << 20
-"""Bytes of lines that wait for the disk, some 80,000 lines."""
+"""Maximum bytes queued for the disk, about 80,000 lines."""
 
 SPARE_WAITING_BYTES: Final = 1 << 20
-"""The part of those that lines of little value may take."""
+"""Queue size in bytes below which low-priority lines are accepted."""
 
 RESERVED_DISK_BYTES: Final = 256 << 20
-"""Disk space that such lines leave free; a tenth of a small disk."""
+"""Disk space that low-priority lines must leave free, capped at a tenth of the disk."""
 
 
 class AuditFile(LogFile):
@@ -30,7 +30,7 @@ class AuditFile(LogFile):
     _mode = 0o600
 
     def __init__(self, path: Path, loss_line: Callable[[int], bytes]) -> None:
-        """`loss_line` returns the line that stands for a number of lost ones. Raises `ConfigurationError`."""
+        """Open the file. `loss_line` formats the line that reports lost lines. Raises `ConfigurationError`."""
         try:
             super().__init__(path, "audit log", MAX_WAITING_BYTES)
         except OSError as error:
@@ -40,7 +40,7 @@ class AuditFile(LogFile):
 
     @property
     def has_spare_room(self) -> bool:
-        """Whether the file keeps up and its disk had space at the last write, so that a line displaces no other."""
+        """Whether a low-priority line fits: the queue is short, and the disk had free space at the last write."""
         return self._waiting_bytes < SPARE_WAITING_BYTES and not self._is_disk_low
 
     def _report_loss(self, lines: int) -> None:

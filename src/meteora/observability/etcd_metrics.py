@@ -1,6 +1,6 @@
-"""The metrics of `--etcd-metrics`: those that alerts and dashboards for etcd read, with etcd's labels.
+"""The metrics of `--etcd-metrics`, with the names and labels that etcd's alerts and dashboards use.
 
-Rule: a name is here only if a node measures what it means in etcd. Members are labelled by their ids in hexadecimal.
+Rule: a metric is listed only if a node measures the same thing as etcd. Member labels are hexadecimal ids.
 """
 
 from typing import Final

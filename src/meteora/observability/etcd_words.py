@@ -1,7 +1,7 @@
-"""etcd's words for the events that installers wait for in its log.
+"""The etcd log phrases that installers wait for.
 
-Bitnami's image starts a member on trial, and reads its log until a line says whether it still belongs to its cluster.
-If it does not, the image deletes the data directory. So only a sure sign may have the words for that.
+Bitnami's image starts a member temporarily, and reads its log until a line shows whether it still belongs to its
+cluster. If it does not, the image deletes the data directory. Only conclusive events may therefore carry those phrases.
 """
 
 import json
@@ -17,10 +17,10 @@ _FIELDS: Final[dict[tuple[str, str | None], object]] = {
     ("this node was removed, and joins again", None): _REMOVED,
     ("the data is damaged: the node stops", None): {"etcd": {"level": "fatal"}},
 }
-"""By the name and the reason of an event: a further field of its line."""
+"""Extra JSON fields, keyed by event name and reason."""
 
 
 def with_etcd_words(line: str, event: str, reason: object) -> str:
-    """Return a line of JSON with etcd's words for its event, if there are any. Scripts expect no space in the field."""
+    """Append etcd's phrase for the event, if any, to a JSON line. Scripts expect compact JSON in that field."""
     field = _FIELDS.get((event, None if reason is None else str(reason)))
     return line if field is None else f"{line[:-1]}, {json.dumps(field, separators=(',', ':'))[1:]}"

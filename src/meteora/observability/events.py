@@ -1,6 +1,6 @@
-"""The last notable events of a node, such as elections and changes of members, for its status page.
+"""A node's recent notable events, such as elections and membership changes, for its status page.
 
-They stay in memory, so that the page need not read the log. They contain no key, value or client.
+They are kept in memory, so that the page need not read the log. They contain no keys, values or client details.
 """
 
 import time
@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 MAX_EVENTS: Final = 100
-"""Events in memory. Older ones are only in the log."""
+"""Maximum events kept in memory. Older ones are only in the log."""
 
 
 @dataclass(frozen=True, slots=True)

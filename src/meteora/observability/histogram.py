@@ -1,4 +1,4 @@
-"""Histograms of durations in plain integers: cheap to count, and read only for the metrics."""
+"""Latency histograms with plain integer counters: cheap to update, and read only for metrics."""
 
 from bisect import bisect_left
 from collections.abc import Sequence
@@ -11,10 +11,10 @@ DISK_SECONDS: Final[Sequence[float]] = (0.0001, *_COMMON_SECONDS, 2.0, 4.0, 8.0)
 """Upper bounds for disk operations: from NVMe that acknowledges too early to a disk that is about to fail."""
 
 REQUEST_SECONDS: Final[Sequence[float]] = (*_COMMON_SECONDS, 2.0, 5.0, 10.0)
-"""Upper bounds for requests; the last ones surround the default time-out."""
+"""Bucket bounds for requests. The last ones bracket the default timeout."""
 
 MEASURED_OF: Final = 16
-"""If calls overlap, the time of one in so many is measured. A power of two."""
+"""Sampling interval for timing concurrent calls. Must be a power of two."""
 
 
 class Histogram:
@@ -24,7 +24,7 @@ class Histogram:
 
     def __init__(self, bounds: Sequence[float]) -> None:
         self.bounds = bounds
-        """The highest value of each bucket but the last, which has no limit."""
+        """The inclusive upper bound of each bucket except the last, which is unbounded."""
         self.counts = [0] * (len(bounds) + 1)
         self.total = 0.0
         """Sum of all values."""
@@ -36,35 +36,35 @@ class Histogram:
 
 
 class CallCounts:
-    """Counts the calls of one method by their status, and measures the time of some.
+    """One method's call counts by status, with sampled latencies.
 
-    A call is measured if no other is being measured, so that all of a few are. Of the others, one in `MEASURED_OF` is,
-    so that many cost next to nothing. One call at a time would not do: a period in which all calls are slow would then
-    count as one slow call.
+    A call is timed if no other call is being timed, so every call is timed under light load. Otherwise one in
+    `MEASURED_OF` is timed, which keeps the overhead low. Timing only one call at a time would record a period in which
+    all calls are slow as a single slow call.
     """
 
     __slots__ = ("failed", "measured", "ok", "received_bytes", "seconds", "seen", "sent_bytes")
 
     def __init__(self) -> None:
         self.seen = 0
-        """Calls that have begun."""
+        """The number of calls started."""
         self.ok = 0
         self.failed: dict[int, int] = {}
-        """Failed calls by the number of their status."""
+        """Failed call counts by status code."""
         self.received_bytes = 0
         self.sent_bytes = 0
-        """Bytes of the messages by gRPC, without framing."""
+        """gRPC message bytes, excluding framing."""
         self.seconds = Histogram(REQUEST_SECONDS)
         self.measured: dict[object, float] = {}
-        """The calls that are being measured, with their start."""
+        """The start time of each call being timed."""
 
     def begin(self, call: object) -> None:
-        """Measure this call."""
+        """Start timing a call."""
         # The event loop's time is the same for a whole iteration.
         self.measured[call] = perf_counter()
 
     def end(self, call: object) -> None:
-        """Add the time of a measured call that has ended."""
+        """Record the duration of a timed call that has finished."""
         self.seconds.observe(perf_counter() - self.measured.pop(call))
 
     def count(self, status: int) -> None:

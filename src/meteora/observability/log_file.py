@@ -1,10 +1,10 @@
-"""A log file, written by a thread of its own.
+"""A log file, written by a dedicated thread.
 
 Rules:
 
-- Before each write, the thread opens the path again if it names another file, or none. So logrotate needs no signal.
-- If that fails, lines go to the old file. Once that is deleted, they count as lost.
-- A line that a full disk has cut off counts as lost, and the next line begins on a line of its own.
+- Before each write, the thread reopens the path if the file was replaced or removed, so logrotate needs no signal.
+- If reopening fails, lines go to the old file. Once that file is deleted, they count as lost.
+- A line truncated by a full disk counts as lost, and a newline is written before the next line.
 """
 
 import os
@@ -16,13 +16,13 @@ from meteora.observability.standard_streams import MAX_WAITING_BYTES, UnblockedO
 
 
 class LogFile(UnblockedOutput):
-    """Appends whole lines to a file, and never waits for it."""
+    """An output that appends whole lines to a file without blocking the caller."""
 
     _log = get_logger("log")
     _mode = 0o644
 
     def __init__(self, path: Path, name: str = "log file", max_waiting_bytes: int = MAX_WAITING_BYTES) -> None:
-        """`name` appears in the events about the file. Raises `OSError`."""
+        """Open the file. `name` identifies it in log messages. Raises `OSError`."""
         self._path = path
         self._is_cut = False
         self._failures = OnceLog(self._log)
@@ -31,7 +31,7 @@ class LogFile(UnblockedOutput):
         super().__init__(self._open(), self._report_loss, name, max_waiting_bytes)
 
     def finish(self) -> bool:
-        """Write what waits as long as the disk makes progress, and close the file. Return False if lines are left."""
+        """Drain the queue while the disk makes progress, then close the file. Return False if lines remain."""
         is_finished = super().finish()
         if is_finished:
             os.close(self._descriptor)

@@ -1,21 +1,21 @@
-"""Logs: one readable line an event on stderr, or one JSON object a line with the same facts.
+"""Structured logging to stderr: one line per event, as readable text or as a JSON object.
 
-An event is a fixed phrase, so that users can search for it; fields hold the facts that vary.
+An event is a fixed phrase, so that users can search for it. Fields hold the variable data.
 
     log = get_logger("storage")
     log.warning("slow fsync", took_seconds=0.412)
 
     2026-11-23T02:33:02.123Z WARN  node 1 storage: slow fsync took_seconds=0.412
 
-Rules kept here:
+Rules:
 
-- An event is one line: no value can begin another line or move a cursor.
-- Logging never raises. A value that can't be converted is replaced by its type's name. A line that can't
-  be written is dropped.
-- A line is written before the call returns, because the last lines before a crash matter most. So no event is logged
-  for every request. A node does not wait for a reader that has stopped (`meteora.observability.standard_streams`).
-- The standard library's `logging` is underneath. A program that uses Meteora's client gets its events with its own,
-  and the events of other libraries appear in this form, from warnings upwards.
+- An event is one line: no value can start another line or move the cursor.
+- Logging never raises. A value that can't be converted is replaced by its type name. A line that can't be written is
+  dropped.
+- A line is written before the call returns, because the last lines before a crash matter most. Nothing is therefore
+  logged per request. A node does not wait for a stalled reader (`meteora.observability.standard_streams`).
+- This module builds on the standard library's `logging`. A program that uses Meteora's client receives these events in
+  its own handlers. Warnings and errors from other libraries appear in this format.
 """
 
 import json
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from meteora.config import LogFormat, LogLevel
 
 MAX_VALUE_CHARACTERS = 10_000
-"""Longer values are cut. A traceback fits; a stored value that an error message contains does not."""
+"""Length at which values are truncated. A traceback fits, but a large stored value in an error message does not."""
 
 MAX_REMEMBERED_EVENTS = 1_000
 """Events that an `OnceLog` remembers: more than any cluster has peers, and less than 1 MB."""
@@ -58,10 +58,10 @@ def configure(
     *,
     has_etcd_fields: bool = False,
 ) -> None:
-    """Send this process's events, from `level` upwards, to `stream` (stderr if None).
+    """Send this process's events at `level` and above to `stream` (stderr if None).
 
-    Each line names the node if `node_id` is given. A second call replaces the first. With `has_etcd_fields`, a line
-    of JSON also has its time and its event under etcd's names.
+    Each line includes `node_id`, if given. A second call replaces the configuration. With `has_etcd_fields`, JSON lines
+    also carry the time and the event under etcd's field names.
     """
     handler = _LineHandler(stream)
     handler.setFormatter(_JsonFormatter(node_id, has_etcd_fields) if log_format == "json" else _TextFormatter(node_id))
@@ -81,23 +81,23 @@ def set_default_prefix(prefix: str) -> None:
 
 
 def quieten_grpc() -> None:
-    """Limit gRPC's native part to errors, unless GRPC_VERBOSITY is set.
+    """Limit the logging of gRPC's native library to errors, unless GRPC_VERBOSITY is set.
 
-    It writes to stderr in a format of its own, about every peer that disconnects. The variable has an effect only
-    before the first import of `grpc`, so this function is for the start of a program, not for a library.
+    The library logs every peer disconnect to stderr in its own format. The variable takes effect only before the first
+    import of `grpc`, so call this at program start, not from a library.
     """
     os.environ.setdefault("GRPC_VERBOSITY", "ERROR")
 
 
 def get_logger(component: str) -> "Logger":
-    """Return the logger of a part of the program, such as "storage". Cheap, but callers keep it."""
+    """Return the logger for a component, such as "storage". The call is cheap, but callers keep the result."""
     return Logger(logging.getLogger(f"{_NAMESPACE}.{component}"))
 
 
 class Logger:
-    """Logs the events of one part of the program.
+    """A structured logger for one component.
 
-    A call below the configured level costs about as much as a dictionary look-up.
+    A call below the configured level costs about as much as a dictionary lookup.
     """
 
     __slots__ = ("_logger",)
@@ -106,15 +106,15 @@ class Logger:
         self._logger = logger
 
     def info(self, event: str, /, **fields: object) -> None:
-        """Log an event that an operator expects to find: a start, an election, a change of members."""
+        """Log a normal event, such as a start, an election or a membership change."""
         self._write(logging.INFO, event, fields)
 
     def warning(self, event: str, /, **fields: object) -> None:
-        """Log a condition that works, but that an operator should check."""
+        """Log a non-fatal condition that an operator should check."""
         self._write(logging.WARNING, event, fields)
 
     def error(self, event: str, /, **fields: object) -> None:
-        """Log a failure. The fields say how to fix it."""
+        """Log a failure. The fields should give the cause or the fix."""
         self._write(logging.ERROR, event, fields)
 
     def exception(self, event: str, /, **fields: object) -> None:
@@ -127,11 +127,11 @@ class Logger:
 
 
 class OnceLog:
-    """Logs an event about a key once, and again only after `forget` or after `again_after_seconds`.
+    """A logger that emits each event and key once, and again only after `forget` or `again_after_seconds`.
 
-    It is for events that would otherwise appear with every message, such as a peer that can't be reached. A repeated
-    line has the number of omitted ones in `repeats`. At most `max_keys` events are remembered. The one that has not
-    occurred for longest is dropped first, and may then be logged again.
+    Use it for events that would otherwise repeat with every message, such as an unreachable peer. A repeated line
+    reports the number of suppressed lines in `repeats`. At most `max_keys` events are tracked. The least recently seen
+    one is evicted first, and may then be logged again.
     """
 
     def __init__(
@@ -146,23 +146,24 @@ class OnceLog:
         self._again_after_seconds = again_after_seconds
         self._max_keys = max_keys
         self._clock = clock
-        # Time of the last line, and events omitted since then, by event and key. The latest event is last.
+        # Maps (event, key) to the time last logged and the count suppressed since. The most recently seen entry is
+        # last.
         self._seen: dict[tuple[str, Hashable], tuple[float, int]] = {}
 
     def info(self, event: str, key: Hashable, /, **fields: object) -> None:
-        """Log as `Logger.info`, once."""
+        """Call `Logger.info`, suppressing repeats."""
         self._once(self._log.info, event, key, fields)
 
     def warning(self, event: str, key: Hashable, /, **fields: object) -> None:
-        """Log as `Logger.warning`, once."""
+        """Call `Logger.warning`, suppressing repeats."""
         self._once(self._log.warning, event, key, fields)
 
     def error(self, event: str, key: Hashable, /, **fields: object) -> None:
-        """Log as `Logger.error`, once."""
+        """Call `Logger.error`, suppressing repeats."""
         self._once(self._log.error, event, key, fields)
 
     def forget(self, event: str, key: Hashable, /) -> bool:
-        """Let the event be logged again. Return whether it was remembered, so that the caller can log its end."""
+        """Allow the event to be logged again. Return whether it was tracked, so that the caller can log a recovery."""
         return self._seen.pop((event, key), None) is not None
 
     def _once(self, log: Callable[..., None], event: str, key: Hashable, fields: Mapping[str, object]) -> None:
@@ -177,7 +178,7 @@ class OnceLog:
 
 
 class _Event:
-    """An event and its fields, as the message of a log record. Other handlers print it by `str`."""
+    """An event and its fields, used as a log record's message. Other handlers format it with `str`."""
 
     __slots__ = ("fields", "name")
 
@@ -197,7 +198,7 @@ class _LineHandler(logging.StreamHandler[TextIO]):
 
 
 class _TextFormatter(logging.Formatter):
-    """Lines for people."""
+    """The human-readable log format."""
 
     def __init__(self, node_id: int | None) -> None:
         super().__init__()
@@ -209,7 +210,7 @@ class _TextFormatter(logging.Formatter):
 
 
 class _JsonFormatter(logging.Formatter):
-    """Objects for programs. The event's fields are in an object of their own, so that their names can't collide."""
+    """The JSON log format. Event fields are nested, so that their names can't collide with top-level keys."""
 
     def __init__(self, node_id: int | None, has_etcd_fields: bool) -> None:
         super().__init__()
@@ -233,7 +234,7 @@ class _JsonFormatter(logging.Formatter):
 
 
 def _event_of(record: logging.LogRecord) -> _Event:
-    """Return the event in a record. If another library logged it, make one of the message and the traceback."""
+    """Return a record's event. For another library's record, build one from the message and the traceback."""
     if isinstance(record.msg, _Event):
         return record.msg
     try:
@@ -246,7 +247,7 @@ def _event_of(record: logging.LogRecord) -> _Event:
 
 
 def timestamp(epoch_seconds: float) -> str:
-    """Return a time as all logs have it: in UTC, to the millisecond."""
+    """Format a log timestamp in UTC with millisecond precision."""
     return datetime.fromtimestamp(epoch_seconds, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
@@ -255,14 +256,14 @@ def _component(record: logging.LogRecord) -> str:
 
 
 def _plain(value: object) -> object:
-    """Return a value for JSON: as it is if JSON has its type, else as text."""
+    """Return None, booleans and finite numbers unchanged, and any other value as text."""
     if value is None or isinstance(value, bool | int) or (isinstance(value, float) and math.isfinite(value)):
         return value
     return _text(value)
 
 
 def _quoted(value: object) -> str:
-    """Return a value as text, in quotes if its end would otherwise be unclear."""
+    """Return a value as text, quoted if it is empty or contains spaces or special characters."""
     text = _text(value)
     if text and text.isprintable() and not any(character in ' "=\\' for character in text):
         return text

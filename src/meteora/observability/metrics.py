@@ -1,11 +1,11 @@
-"""Every metric of a node with its name, unit, labels and meaning, and their text format.
+"""The definitions of a node's metrics, and their text exposition.
 
 Rules:
 
-- Names are etcd's where etcd has the same metric, with `meteora_` for `etcd_`.
-- This module stores no values. The parts of a node count in plain integers, which are read for each scrape. There is no
+- Where etcd has the same metric, the name is etcd's with `meteora_` in place of `etcd_`.
+- This module stores no values. Components keep plain integer counters, which are read on each scrape. There is no
   global registry, because several nodes may run in one process.
-- No key, value, user or address of a client is ever a label.
+- Labels never contain keys, values, user names or client addresses.
 """
 
 import re
@@ -25,7 +25,7 @@ from meteora.observability.histogram import Histogram
 
 
 class Kind(StrEnum):
-    """The type of a metric, as Prometheus has it."""
+    """A Prometheus metric type."""
 
     COUNTER = "counter"
     GAUGE = "gauge"
@@ -62,7 +62,7 @@ def _metric(metric: Metric) -> Metric:
     return metric
 
 
-# The node's place in its cluster
+# Cluster and Raft state
 BUILD_INFO: Final = _gauge("build_info", "1, with the versions as labels.", "version", "python")
 HAS_LEADER: Final = _gauge("server_has_leader", "1 if this node knows a leader, else 0.")
 IS_LEADER: Final = _gauge("server_is_leader", "1 if this node is the leader, else 0.")
@@ -220,7 +220,7 @@ TLS_CERTIFICATE_EXPIRY: Final = _gauge(
     "port",
 )
 
-# Users
+# Authentication
 AUTH_LOGINS: Final = _counter(
     "auth_logins_total",
     "Logins by result: succeeded; failed; refused, because too many have failed.",
@@ -241,14 +241,14 @@ LOG_LINES_LOST: Final = _counter(
 AUDIT_LINES_LOST: Final = _counter("audit_lines_lost_total", "Lines that this node could not write to its audit log.")
 
 METRICS: Final = tuple(_metrics)
-"""All metrics of Meteora. prometheus-client adds those of the process."""
+"""All native metrics of a node. prometheus-client adds the process metrics."""
 
 Sample = tuple[Metric, tuple[str, ...], float | Histogram]
 """A metric, the values of its labels, and its current value."""
 
 
 class Form(StrEnum):
-    """The text formats of metrics, by their media types."""
+    """The exposition formats, identified by media type."""
 
     PROMETHEUS = ""
     OPEN_METRICS = "application/openmetrics-text; version=1.0.0"
@@ -258,15 +258,15 @@ _WEIGHT: Final = re.compile(r"0(\.[0-9]{0,3})?|1(\.0{0,3})?")
 
 
 def form_for(accept: str) -> Form:
-    """Return the format that a client prefers, by its header `accept`; Prometheus' own if it has no preference."""
+    """Return the format that the `accept` header prefers. The default is the Prometheus text format."""
     open_metrics, text = _weight(accept, "application/openmetrics-text"), _weight(accept, "text/plain")
     return Form.OPEN_METRICS if all(open_metrics) and open_metrics >= text else Form.PROMETHEUS
 
 
 def _weight(accept: str, media_type: str) -> tuple[float, int]:
-    """Return the weight of a media type in `accept`, from 0 to 1, and how closely a range names it: 2, 1 or 0.
+    """Return a media type's weight in `accept`, from 0 to 1, and the specificity of the match: 2, 1 or 0.
 
-    The closest range counts (RFC 9110, section 12.5.1), and of several such the one with the highest weight.
+    The most specific range wins (RFC 9110, section 12.5.1). Ties go to the highest weight.
     """
     names = ["*/*", f"{media_type.partition('/')[0]}/*", media_type]
     found = [(-1, 0.0)]
@@ -280,7 +280,7 @@ def _weight(accept: str, media_type: str) -> tuple[float, int]:
 
 
 def _number(weight: str) -> float:
-    """Return a weight; 1 for a malformed one, as if there were none."""
+    """Parse a weight. A malformed weight counts as 1, like a missing one."""
     return float(weight) if _WEIGHT.fullmatch(weight) else 1.0
 
 
@@ -288,15 +288,15 @@ class ProcessMetrics(ProcessCollector):
     """Metrics of this process. They work even if /proc shows only processes, as with systemd's `ProcSubset=pid`."""
 
     def _boot_time(self) -> float:
-        # The base class reads it from /proc/stat, and exports no metric at all without.
+        # The base class reads the boot time from /proc/stat, and exports no metrics if that fails.
         if sys.platform == "linux":
             return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME)
-        else:  # noqa: RET505  mypy knows by it that this is for other systems
+        else:  # noqa: RET505  mypy needs the else for its platform check
             return float(super()._boot_time())
 
 
 class Exposition(Collector):
-    """The metrics of one node. `read` returns the current samples, in groups by metric."""
+    """A collector for one node or archiver. `read` returns the current samples."""
 
     def __init__(self, read: Callable[[], Iterable[Sample]], metrics: Sequence[Metric] = METRICS) -> None:
         self._metrics = metrics

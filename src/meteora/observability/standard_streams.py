@@ -1,14 +1,14 @@
-"""Standard input, output and error of a node or an archiver. No program at their other ends can stop it.
+"""Standard streams of a node or an archiver, set up so that their readers cannot block the process.
 
-Standard error can block: a pipe without a reader, a slow disk, a terminal that was stopped by Ctrl-S. So a thread of
-its own writes all that Python prints there, above all the log.
+Writes to standard error can block on an unread pipe, a slow disk, or a terminal stopped by Ctrl-S. A dedicated thread
+therefore writes all of Python's stderr output, which is mainly the log.
 
 Invariants:
 
-- A writer waits for a reader that keeps up, `FLUSH_SECONDS` at most, and never for a slow one. So the last lines before
-  a crash are out.
-- Lines leave in the order in which they came. The process counts lost lines, and logs the loss at their place.
-- When the process ends, all lines leave as long as there is a reader.
+- A writer waits up to `FLUSH_SECONDS` for a reader that keeps up, and does not wait for a slow one. This gets the last
+  lines out before a crash.
+- Lines are written in order. The process counts lost lines, and logs the loss where the gap is.
+- At exit, all queued lines are written as long as the reader makes progress.
 """
 
 import atexit
@@ -25,20 +25,19 @@ from typing import Any, Final
 from meteora.observability.logs import get_logger
 
 MAX_WAITING_BYTES: Final = 1 << 20
-"""Bytes of lines that wait for the reader, some 8,000 lines. A reader that pauses for a while can catch up with them.
-"""
+"""Maximum bytes queued for the reader, about 8,000 lines, so that a brief pause loses nothing."""
 
 FLUSH_SECONDS: Final = 0.01
-"""Seconds that a writer waits for the reader: less than a tenth of the time between two heartbeats."""
+"""Maximum seconds that a writer waits for the reader: a small fraction of the heartbeat interval."""
 
 LAST_SECONDS: Final = 3.0
-"""Seconds without progress after which the ending process stops waiting for the reader."""
+"""Seconds without progress after which an exiting process stops waiting for the reader."""
 
 _log = get_logger("log")
 
 
 class UnblockedOutput(io.RawIOBase):
-    """Writes to a descriptor from a thread of its own. Thread-safe."""
+    """An output that writes to a file descriptor from a dedicated thread. Thread-safe."""
 
     def __init__(
         self,
@@ -47,26 +46,26 @@ class UnblockedOutput(io.RawIOBase):
         name: str = "standard error",
         max_waiting_bytes: int = MAX_WAITING_BYTES,
     ) -> None:
-        """`log_loss` is called with the number of lost lines, as soon as lines leave again."""
+        """Start the thread. `log_loss` is called with the number of lost lines once the output has caught up."""
         self._max_waiting_bytes = max_waiting_bytes
         self._descriptor = descriptor
         self._log_loss = log_loss
         # The lock is reentrant: the garbage collector can log in the middle of any method.
         self._changed = threading.Condition()
         self._waiting: deque[bytes] = deque()
-        """Pieces that wait. The thread is writing the first."""
+        """Queued chunks. The thread is writing the first one."""
         self._waiting_bytes = 0
         self._lags = False
         self._logs_loss = False
         self._ends = False
         self._unreported_lines = 0
         self.lost_lines = 0
-        """Lines that were lost since the start."""
+        """The total number of lost lines."""
         self.failure = ""
-        """The system's words for the last write that failed."""
+        """The OS error message of the last failed write."""
         self.copies: list[UnblockedOutput] = []
         """Outputs that get the same bytes. `flush` does not wait for them."""
-        # A daemon thread, because a reader that has stopped must not keep the process from ending.
+        # A daemon thread, because a stalled reader must not prevent the process from exiting.
         self._thread = threading.Thread(target=self._work, name=name, daemon=True)
         self._thread.start()
 
@@ -79,11 +78,11 @@ class UnblockedOutput(io.RawIOBase):
         return self._descriptor
 
     def isatty(self) -> bool:
-        """Return whether a terminal is at the other end."""
+        """Return whether the descriptor is a terminal."""
         return os.isatty(self._descriptor)
 
     def write(self, data: Any, /) -> int:
-        """Queue some bytes, or count their lines as lost; never wait."""
+        """Queue the data, or count its lines as lost. Never blocks."""
         piece = bytes(data)
         for copy in self.copies:
             copy.write(piece)
@@ -99,7 +98,7 @@ class UnblockedOutput(io.RawIOBase):
         return len(piece)
 
     def flush(self) -> None:
-        """Wait until all is written, for `FLUSH_SECONDS` at most, and not at all for a slow reader."""
+        """Wait up to `FLUSH_SECONDS` for the queue to drain. Return immediately if the reader is lagging."""
         if threading.current_thread() is self._thread or self._ends:
             return
         with self._changed:
@@ -107,7 +106,7 @@ class UnblockedOutput(io.RawIOBase):
                 self._lags = not self._changed.wait_for(lambda: not self._waiting, FLUSH_SECONDS)
 
     def finish(self) -> bool:
-        """Wait until all is written, as long as the reader makes progress. Return False if lines are left."""
+        """Drain the queue while the reader makes progress, then stop the thread. Return False if lines remain."""
         with self._changed:
             while (self._waiting or self._logs_loss) and self._changed.wait(LAST_SECONDS):
                 pass
@@ -149,12 +148,12 @@ class UnblockedOutput(io.RawIOBase):
             return self._waiting[0] if self._waiting else None
 
     def _write_out(self, piece: bytes) -> bytes:
-        """Return the bytes that could not be written."""
+        """Write a chunk, and return the bytes that could not be written."""
         while piece:
             try:
                 piece = piece[os.write(self._descriptor, piece) :]
             except BlockingIOError:
-                # Another program with the same pipe or terminal can make it non-blocking for all.
+                # Another process that shares the pipe or terminal may have made it non-blocking.
                 select.select((), (self._descriptor,), ())
             except OSError as error:
                 self.failure = error.strerror or str(error)
@@ -166,7 +165,7 @@ _stderr: UnblockedOutput | None = None
 
 
 def unblock_stderr() -> None:
-    """Let no reader of standard error block this process, until the process ends."""
+    """Prevent readers of standard error from blocking this process, for the rest of its lifetime."""
     global _stderr  # noqa: PLW0603  a process has one standard error
     original = sys.stderr
     if _stderr is not None or original is None:
@@ -179,7 +178,7 @@ def unblock_stderr() -> None:
 
 
 def copy_stderr_to(output: UnblockedOutput) -> None:
-    """Copy the unblocked standard error to `output` until the process ends, so that it also gets a fatal error."""
+    """Copy the unblocked standard error to `output` until exit, so that `output` also receives fatal errors."""
     if _stderr is not None and not os.path.sameopenfile(_stderr.fileno(), output.fileno()):
         _stderr.copies.append(output)
     atexit.register(output.finish)
@@ -193,7 +192,7 @@ def lost_lines() -> int:
 def occupy_standard_descriptors() -> None:
     """Open descriptors 0, 1 and 2 if the process was started without them, so that no file or socket gets them.
 
-    Libraries write messages to 2, and uvloop ends the process rather than close one of the three.
+    Libraries write messages to descriptor 2, and uvloop aborts the process rather than close one of the three.
     """
     for descriptor in range(3):
         try:
@@ -204,10 +203,10 @@ def occupy_standard_descriptors() -> None:
 
 
 def _reopen_unblocked(descriptor: int) -> None:
-    """Make the descriptor non-blocking: native libraries, which write to it directly, lose lines instead of waiting.
+    """Make the descriptor non-blocking, so that native libraries that write to it drop lines instead of waiting.
 
-    Reopened, because programs that share the pipe must not find it changed. A socket can't be reopened, and a file
-    would lose its position, so they stay as they are.
+    The descriptor is reopened, so that other processes that share the pipe are unaffected. Sockets and regular files
+    are left unchanged: a socket can't be reopened, and a file would lose its position.
     """
     mode = os.fstat(descriptor).st_mode
     if not (stat.S_ISFIFO(mode) or os.isatty(descriptor)):
@@ -215,7 +214,7 @@ def _reopen_unblocked(descriptor: int) -> None:
     try:
         reopened = os.open(f"/dev/fd/{descriptor}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
     except OSError:
-        return  # It belongs to another user.
+        return  # The pipe or terminal may belong to another user.
     os.dup2(reopened, descriptor)
     os.close(reopened)
 
@@ -225,5 +224,5 @@ def _log_loss(lines: int) -> None:
 
 
 def _finish(output: UnblockedOutput, original: Any) -> None:
-    # Messages of the ending interpreter must not wait for a reader that has stopped.
+    # Messages printed during interpreter shutdown must not wait for a stalled reader.
     sys.stderr = original if output.finish() else None

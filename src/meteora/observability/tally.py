@@ -1,26 +1,30 @@
-"""Counts by name in bounded memory, and the prefixes that keys are counted under."""
+"""Named counters in bounded memory, and the grouping of keys by prefix."""
 
 from collections.abc import Callable, Hashable
 from heapq import nlargest
 from typing import Final, Generic, NamedTuple, TypeVar
 
 MAX_PREFIX_BYTES: Final = 256
-"""Bytes by which a row's prefix may exceed the one that was asked for."""
+"""Maximum bytes by which a row's prefix may exceed the requested prefix."""
 
 _Name = TypeVar("_Name", bound=Hashable)
 
 
 class Grouping(NamedTuple):
-    """The rule by which keys form rows."""
+    """The rule for grouping keys into rows."""
 
     separator: bytes = b"/"
     depth: int = 1
 
     def prefix_of(self, key: bytes, start: int = 0) -> bytes:
-        """Return a key up to its separator of number `depth` after `start`, or its last one; all of it without any."""
+        """Return the key up to and including its `depth`-th separator after `start`.
+
+        With fewer separators, stop at the last one. With none, return the whole key. Only `MAX_PREFIX_BYTES` bytes
+        after `start` are considered.
+        """
         key, end = key[: start + MAX_PREFIX_BYTES], start
         for _ in range(self.depth):
-            # A part has one byte at least, so a leading separator does not count.
+            # A segment has at least one byte, so a leading separator does not count.
             found = key.find(self.separator, end + 1)
             if found < 0:
                 break
@@ -29,7 +33,7 @@ class Grouping(NamedTuple):
 
 
 class Tally(Generic[_Name]):
-    """Rows of three counts. At twice `kept_rows` it drops the lighter half, so counts are never too high."""
+    """Rows of three counters. At twice `kept_rows`, the lower-weight half is evicted, so counts are lower bounds."""
 
     def __init__(self, kept_rows: int, weight: Callable[[list[int]], int]) -> None:
         self._kept_rows = kept_rows
@@ -50,5 +54,5 @@ class Tally(Generic[_Name]):
             row[2] += third
 
     def heaviest(self, count: int) -> list[tuple[_Name, list[int]]]:
-        """Return so many rows, the heaviest first."""
+        """Return the top `count` rows by weight, in descending order."""
         return nlargest(count, self._rows.items(), key=lambda row: self._weight(row[1]))

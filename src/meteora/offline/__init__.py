@@ -1,1 +1,1 @@
-"""Work on a data directory while no node runs in it: recover, restore and verify."""
+"""Offline operations on data directories and backups, such as recover, restore and verify."""

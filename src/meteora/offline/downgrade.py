@@ -1,6 +1,7 @@
-"""Prepares the directory of a stopped node for an earlier release.
+"""Conversion of a stopped node's data directory for an earlier release.
 
-Only two things differ at one feature level: the layout of `meteora etcd` up to 0.6.0, and the log's format in 0.2.0.
+Within a feature level, only two things differ: the directory layout of `meteora etcd` up to 0.6.0, and the log format
+of 0.2.0.
 """
 
 from contextlib import closing
@@ -20,8 +21,8 @@ from meteora.storage.legacy.log_migration import has_log, move_log_back
 def downgrade(root: Path) -> bool:
     """Convert the directory as far back as its feature level allows. Return whether 0.2.0 can start on it. Blocks.
 
-    Raises `DataDirectoryError` if there is nothing to convert, or the directory is in use; `StorageError` if its log
-    is damaged.
+    Raises `DataDirectoryError` if there is nothing to convert or the directory is in use, and `StorageError` if the log
+    is corrupt.
     """
     with directory_errors(root):
         is_etcds = has_member_files(root) and (is_barred(root) or (root / NESTED).exists())

@@ -1,7 +1,7 @@
-"""Reads keys from a backup, without a cluster.
+"""Key export from a backup, without a cluster.
 
-A backup has a long value before its key, and can be believed only at its end. So the records that the export needs go
-into a temporary database first.
+A backup stores large values before their keys, and is verified only at its end. The export therefore loads the records
+that it needs into a temporary database first.
 """
 
 from collections.abc import Callable, Generator, Iterator
@@ -31,12 +31,12 @@ def export_backup(
     *,
     is_of_etcd: bool = False,
 ) -> Generator[tuple[bytes, bytes], None, None]:
-    """Yield the keys that begin with `prefix` and their values, at a revision in the backup; 0: the latest. Blocks.
+    """Yield the key-value pairs under `prefix` at `revision`, or at the latest revision if it is 0. Blocks.
 
-    Keys with a lease are left out. If there are any, `on_leased` gets their number at the end. `is_of_etcd`: the
-    file is a snapshot in etcd's format.
+    Keys with a lease are skipped. If there are any, `on_leased` receives their count at the end. Set `is_of_etcd` if
+    the file is an etcd snapshot.
 
-    Raises `BackupDamaged` before the first key; `HistoryGone`, `InvalidRequest` or `DiskFailure`.
+    Raises `BackupDamaged` before yielding any key. Also raises `HistoryGone`, `InvalidRequest` or `DiskFailure`.
     """
     values_in, leased = values_in_snapshot if is_of_etcd else _values_in_backup, LeasedKeys()
     with scratch_directory() as folder:
@@ -47,7 +47,7 @@ def export_backup(
 
 @contextmanager
 def scratch_directory() -> Iterator[Path]:
-    """Yield a temporary directory for keys. Raise `DiskFailure`, with advice, for the errors of its disk."""
+    """Yield a temporary directory for keys. Convert disk errors to a `DiskFailure` that suggests a fix."""
     try:
         with TemporaryDirectory(prefix="meteora-export-") as folder:
             yield Path(folder)
@@ -71,7 +71,7 @@ def _values_in_backup(
 
 
 def ensure_known_level(database: Rocks, header: Header) -> None:
-    """Raise `BackupDamaged` if the records of a backup are of a feature level that this release does not know."""
+    """Raise `BackupDamaged` if this release does not support the backup's feature level."""
     if (database.get(LEVEL_KEY) or b"") > encode_level(SUPPORTED_LEVEL):
         raise BackupDamaged(f"it was written by a newer release: use {header.release}, or a later one")
 

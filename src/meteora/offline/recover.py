@@ -1,17 +1,17 @@
-"""Makes a new cluster of one stopped node, whose own has lost its majority for good.
+"""Recovery from permanent quorum loss, which turns one stopped node into a new cluster.
 
-The steps, and what a crash after each of them leaves:
+The steps, and the effect of a crash at each:
 
-1. `mark`, one fsynced write: the identity gets the id of the new cluster, an instance id for the node that it begins
-   with, and a mark that this is not done. Before it this is the member of the old cluster that it was. After it no node
-   starts here, and whoever does all of this again goes on with the same new cluster.
-2. `renew`, several fsynced writes to the log (`meteora.node.disk.new_history`): it commits the whole log, leaves this
-   node alone, and raises the revision. A repetition raises the revision once more.
-3. `unmark`, one fsynced write: the node may start.
+1. `_mark`, one fsynced write: the identity gets a new cluster id, a new instance id and a recovery marker. Before this
+   write, the node is still a member of the old cluster. After it, the node refuses to start, and a rerun resumes with
+   the same new cluster id.
+2. `_renew`, several fsynced log writes (`meteora.node.disk.new_history`): commit the whole log, make this node the only
+   member, and bump the revision. A rerun bumps the revision again.
+3. `_unmark`, one fsynced write: remove the marker, so that the node can start.
 
-Rule: up to the mark nothing is done but what every start does: what is committed is applied.
+Rule: before step 1, recovery does no more than a normal start, which applies the committed entries.
 
-Members of the old cluster have its id, and so neither they nor this node take anything from one another any more.
+The other members keep the old cluster id, so they and this node reject each other's messages.
 """
 
 import asyncio
@@ -42,29 +42,29 @@ from meteora.storage.raft_log import RaftLog
 
 
 class Prospect(NamedTuple):
-    """The plan of a recovery, for the user's consent."""
+    """The recovery plan that the user confirms."""
 
     node_id: int
     cluster_id: int
-    """Of the cluster that it is in; if it was begun before, of the new one."""
+    """The node's current cluster id, which is already the new id when resuming a recovery."""
     commit_index: int
-    """Up to here the log is known to be committed."""
+    """The last index known to be committed."""
     last_index: int
-    """Up to here it will be."""
+    """The last index of the log. Recovery commits all entries up to it."""
     last_term: int
-    """Of the entry there: of two logs the one that ends in the higher term has more of what was acknowledged."""
+    """The term of the last entry. The log with the higher last term is more up to date."""
     divergence: str
-    """How the state was found to differ from that of the others; empty if it was not."""
+    """A description of how the state diverged from its peers; empty if no divergence was detected."""
     given_up: dict[int, Member]
-    """The other members."""
+    """The other members, which recovery removes."""
     was_begun: bool
-    """It was begun before, and is gone on with."""
+    """Whether this run resumes an interrupted recovery."""
     is_unconfirmed: bool
-    """Whether only the peers could tell the state from another cluster's, and they have not."""
+    """Whether the state may belong to another cluster: only the peers can rule that out, and they have not."""
 
 
 class NewCluster:
-    """The node that is to be a cluster, with its disk."""
+    """The recovery of one node, with its open storage."""
 
     def __init__(
         self,
@@ -76,9 +76,9 @@ class NewCluster:
     ) -> None:
         """Use `opened`."""
         self._bump_revision = bump_revision
-        # A revision that is too high must fail before the mark.
+        # Reject a revision that is too high before the recovery marker is written.
         self.revision = first_revision(state_machine, Bump(time.time(), bump_revision))
-        """The first revision of the new cluster; an estimate until that is made."""
+        """The new cluster's first revision; an estimate until the recovery has run."""
         self._directory = directory
         self._identity = identity
         self._log = log
@@ -90,7 +90,7 @@ class NewCluster:
 
     @property
     def prospect(self) -> Prospect:
-        """The plan of `steps`."""
+        """The plan that `steps` carries out."""
         identity, commit_index, last_index = self._identity, self._log.hard_state.commit, self._log.last_index()
         given_up = {node_id: member for node_id, member in self._known.items() if node_id != identity.node_id}
         return Prospect(
@@ -107,11 +107,11 @@ class NewCluster:
 
     @property
     def steps(self) -> tuple[Callable[[], None], ...]:
-        """To be called in this order, once each."""
+        """The recovery steps. Call each once, in order."""
         return (self._mark, self._renew, self._unmark)
 
     def make(self) -> int:
-        """Do it; blocks. The id of the new cluster. Raises `DataDirectoryError` or `StorageError`."""
+        """Run the recovery and return the new cluster id. Blocks. Raises `DataDirectoryError` or `StorageError`."""
         self._directory.lock.ensure_in_place()
         for step in self.steps:
             step()
@@ -119,7 +119,7 @@ class NewCluster:
 
     def _mark(self) -> None:
         if not self._identity.recovering:
-            # It may be that the old log removes the node as it was.
+            # Use a new instance id, because the old log may remove the current instance.
             cluster_id, instance_id = successor_id(self._identity.cluster_id), secrets.randbits(63) + 1
             revisions = self._state_machine.revisions()
             committed = FIRST_REVISION if revisions is None else revisions.latest
@@ -138,7 +138,7 @@ class NewCluster:
         self._identity = self._directory.end_recovery()
 
     def _own_record(self, now: Members) -> Member:
-        """Return the record of this node. Raise `DataDirectoryError` unless it can become a cluster."""
+        """Return this node's member record. Raise `DataDirectoryError` if the node cannot be recovered."""
         identity, root = self._identity, self._directory.path
         node_id, instance_id = identity.node_id, identity.instance_id
         if (node_id, instance_id) in now.removed:
@@ -156,10 +156,10 @@ class NewCluster:
 
 @contextmanager
 def opened(root: Path, bump_revision: int | None = None) -> Iterator[NewCluster]:
-    """The node whose data is in `root`; no other process can use it meanwhile. Blocks.
+    """Lock the data directory `root`, and yield its node for recovery. Blocks.
 
-    `bump_revision` is `Bump.distance`; a revision that is too high raises `ConfigurationError`.
-    Raises `DataDirectoryError` if it is in use, or can't become a cluster; `StorageError` if it is not whole.
+    `bump_revision` is `Bump.distance`; a revision that is too high raises `ConfigurationError`. Raises
+    `DataDirectoryError` if the directory is in use or cannot be recovered, and `StorageError` if it is corrupt.
     """
     refuse_aside(root)
     with ExitStack() as parts:
@@ -187,12 +187,12 @@ def seconds_ahead(revision: int) -> float:
 
 
 def is_long(revision: int) -> bool:
-    """Return whether some clients round a revision."""
+    """Return whether a revision is so large that some clients round it."""
     return revision >= FIRST_LONG_REVISION
 
 
 def _usable(root: Path, identity: Identity | None) -> Identity:
-    """The identity, unless it is of no node that could become a cluster. Raises `DataDirectoryError`."""
+    """Return `identity`, or raise `DataDirectoryError` if its node cannot be recovered."""
     if identity is None or not identity.cluster_id:
         if has_etcd_data(root):
             raise DataDirectoryError(

@@ -1,15 +1,15 @@
-"""Makes the data directory of a new cluster's first node from a backup, or from a snapshot of etcd.
+"""Restore of a backup or an etcd snapshot into the data directory of a new cluster's first node.
 
-The state of the backup is taken as it is, sessions and former members included, and a log is put after it that begins
-where it ends: its entries leave the new node alone, and raise the revision (`meteora.node.disk.new_history`).
-So index and term go on above those of the backup, and everything that is a function of the log stays true.
+The restore keeps the backup's state, including sessions and former members, and starts a new log where that state ends.
+The new entries make this node the only member and bump the revision (`meteora.node.disk.new_history`). Index and term
+therefore continue from the backup's, and all state derived from the log stays valid.
 
-All of it is made in `unfinished-restore/` inside the directory, which may be a mount of its own, and moved up once it
-is durable: databases first, and last, by one rename, the identity. A crash before that leaves a directory in which no
-node starts (see `meteora.storage.layout`); after it, one that is whole. The lock of the directory is made anew,
-and held from before the first byte to after the last: of all that come upon an empty directory, one goes on.
+The files are staged in `unfinished-restore/` inside the data directory, which may be a mount point. Once durable, they
+are moved into place: first the databases, then the identity in one rename. After a crash before that rename, no node
+starts in the directory (see `meteora.storage.layout`). After the rename, the directory is complete. The restore creates
+the lock file and holds it throughout, so only one of several processes that find the directory empty proceeds.
 
-The cluster gets a new id. Members of the one that was backed up can't be mixed with it.
+The new cluster gets a new id, so members of the original cluster cannot join it by mistake.
 """
 
 import asyncio
@@ -61,29 +61,29 @@ from meteora.storage.snapshot_files import Manifest, TablesWriter, make_empty, r
 from meteora.storage.throttle import Unthrottled
 
 Tell = Callable[[int], object]
-"""Told now and then how many bytes of the backup were read."""
+"""A progress callback, called periodically with the number of bytes read."""
 
 
 _NOTICED: Final = (APPLIED_KEY, MEMBERSHIP_KEY, LEVEL_KEY, META_KEY)
-"""Keys of records that describe the backup. They are checked after all was read, and before any use."""
+"""Keys of the backup's metadata records, which are validated after the whole backup is read and before use."""
 
 _TABLES: Final = "tables"
 
 
 class Read(NamedTuple):
-    """The facts about a complete and undamaged backup."""
+    """A summary of a verified backup."""
 
     header: Header
     summary: Summary
     members: Members
-    """Of the cluster, when it was made."""
+    """The cluster's members when the backup was taken."""
     is_auth_enabled: bool
     first_revision: int = 0
     """The revision at which the restored cluster begins; 0 if the backup was only verified."""
 
 
 def verify_backup(file: BinaryIO, tell: Tell) -> Read:
-    """Read all of a backup; blocks. Raises `BackupDamaged` unless it is whole."""
+    """Read and verify a whole backup. Blocks. Raises `BackupDamaged` if it is incomplete or corrupt."""
     reader = BackupReader(file)
     noticed = {key: value for key, value in _followed(reader, tell) if key in _NOTICED}
     return _read(reader, noticed)
@@ -99,10 +99,10 @@ def restore_backup(
     tell: Tell,
     bump_revision: int | None = None,
 ) -> Read:
-    """Make the data directory `root` of the backup in `file`, durably; blocks.
+    """Restore the backup in `file` durably into the data directory `root`. Blocks.
 
-    `bump_revision` is `Bump.distance`. Raises `DataDirectoryError` if there is anything in the directory,
-    `ConfigurationError`, `BackupDamaged`, `DiskFull` or `DiskFailure`; then all is as it was.
+    `bump_revision` is `Bump.distance`. Raises `DataDirectoryError` if the directory is not empty. Also raises
+    `ConfigurationError`, `BackupDamaged`, `DiskFull` or `DiskFailure`. A failed restore removes its partial files.
     """
     with _staging_directory(root) as work:
         reader = BackupReader(file)
@@ -127,7 +127,7 @@ def restore_etcd_snapshot(
     bump_revision: int | None = None,
     checks_hash: bool = True,
 ) -> tuple[Contents, int]:
-    """Do as `restore_backup`, with a snapshot of etcd. Return its contents, and the first revision."""
+    """Restore an etcd snapshot, like `restore_backup`. Return its summary and the first revision."""
     with _staging_directory(root) as work:
         with seekable(file, work) as source:
             conversion = Conversion(Bolt(source), tell, checks_hash=checks_hash)
@@ -141,9 +141,9 @@ def restore_etcd_snapshot(
 
 
 def convert_etcd(file: BinaryIO, root: Path, node_id: int, members: Mapping[int, Member], tell: Tell) -> Contents:
-    """Make a state and a log of etcd's database, in a data directory that has none; durably, and blocks.
+    """Convert etcd's database to a durable state and log, in a data directory that has neither. Blocks.
 
-    The revision goes on without a jump. Raises `BackupDamaged`, `DiskFull` or `DiskFailure`.
+    The revision is not bumped. Raises `BackupDamaged`, `DiskFull` or `DiskFailure`.
     """
     work = root / UNFINISHED_RESTORE
     make_empty(work)
@@ -160,10 +160,10 @@ def convert_etcd(file: BinaryIO, root: Path, node_id: int, members: Mapping[int,
 
 
 class Saved(NamedTuple):
-    """A state that comes from no file."""
+    """A state to restore, given as records instead of a backup file."""
 
     records: Iterable[tuple[bytes, bytes]]
-    """In their order."""
+    """The records in key order."""
     cluster_id: int
     unix_seconds: float
 
@@ -177,9 +177,9 @@ def restore_records(
     raft_address: str,
     bump_revision: int | None = None,
 ) -> tuple[int, bool]:
-    """Do as `restore_backup`, with the state that `load` makes in a scratch directory.
+    """Restore the state that `load` builds in a scratch directory, like `restore_backup`.
 
-    Return the first revision, and whether auth is enabled.
+    Return the first revision, and whether authentication is enabled.
     """
     with _staging_directory(root) as work:
         make_empty(scratch := work / "scratch")
@@ -196,7 +196,7 @@ def restore_records(
 
 @contextmanager
 def _staging_directory(name: Path) -> Iterator[Path]:
-    """Do as `_new_store`, in a data directory. An empty member/ gets the store, because it may be the only volume."""
+    """Wrap `_new_store`. If `name` holds only an empty member/, use that, because it may be the only volume."""
     with directory_errors(name):
         is_nested = contents(name) == [name / MEMBER] and (name / MEMBER).is_dir() and not contents(name / MEMBER)
     with _new_store(name / NESTED if is_nested else name) as work:
@@ -209,7 +209,7 @@ def _staging_directory(name: Path) -> Iterator[Path]:
 
 @contextmanager
 def _new_store(name: Path) -> Iterator[Path]:
-    """Yield a directory to work in, and move its node up to `name`. That must be empty, and is again after an error."""
+    """Yield a staging directory, then move its files into the empty directory `name`. Clean up on error."""
     try:
         _ensure_empty(name)
         missing = [each for each in (name, *name.parents) if not each.exists()]
@@ -249,18 +249,18 @@ def _ensure_empty(root: Path) -> None:
 
 
 def _make_as_it_was(lock: DirectoryLock, *, existed: bool) -> None:
-    """Remove all that is in the directory, in which nothing was, and the directory if it was not there."""
+    """Empty the directory after a failed restore, and remove it if the restore created it."""
     root = lock.path
     if lock.is_lost():
         return
     with disk_errors(root):
-        # Without it the rest is of no node, should this not come to its end.
+        # Remove the identity first, so that an interrupted cleanup leaves no usable node.
         (root / "identity").unlink(missing_ok=True)
         (root / PROMISES).unlink(missing_ok=True)
         for path in contents(root):
             if path.name != LOCK:
                 remove(path)
-        # From here on it may be somebody else's.
+        # Once the lock file is gone, another process may own the directory.
         (root / LOCK).unlink()
         with suppress(OSError):
             if not existed and root.samefile(lock.name):
@@ -281,12 +281,12 @@ def saved_seconds(header: Header | None) -> float | None:
 
 
 def is_clock_before(unix_seconds: float) -> bool:
-    """Return whether this host's clock is earlier than a date, by more than clocks usually differ."""
+    """Return whether this host's clock is behind `unix_seconds` by more than the usual clock skew."""
     return time.time() + SKEW_SECONDS < unix_seconds
 
 
 def _origin(header: Header | None) -> int:
-    """Return the id of a backup's cluster; 0 for an etcd's, and for an unreadable one: the data is still good."""
+    """Return a backup's cluster id, or 0 if etcd wrote it or the id is malformed: the data is still usable."""
     return int(header.cluster_id, 16) if header and re.fullmatch("[0-7][0-9a-f]{15}", header.cluster_id) else 0
 
 
@@ -310,9 +310,9 @@ def _make_state(work: Path, writer: TablesWriter, index: int, term: int) -> None
 def _make_member(
     work: Path, position: tuple[int, int], node_id: int, member: Member, bump: Bump, *, origin: int = 0
 ) -> int:
-    """Add an identity and a log to the state at an index and term. Return the first revision.
+    """Add an identity and a log to the state at `position` (index, term). Return the first revision.
 
-    `origin` is the cluster that the state comes from; 0 if that is no Meteora cluster.
+    `origin` is the source cluster's id, or 0 if the source is not a Meteora cluster.
     """
     with closing(DataDirectory.open(work, node_id)) as directory:
         member = member._replace(instance_id=directory.create_identity(node_id, secrets.randbits(63) + 1).instance_id)
@@ -325,7 +325,7 @@ def _make_member(
 
 @contextmanager
 def _new_log(work: Path, index: int, term: int) -> Iterator[tuple[RaftLog, StateMachine]]:
-    """Yield an empty log that continues the state at an index and term, and that state."""
+    """Yield an empty log that starts after `index` and `term`, and the state machine at that position."""
     with ExitStack() as parts:
         disk = DiskThread("raft log")
         parts.callback(disk.close)
@@ -345,7 +345,7 @@ def _followed(reader: BackupReader, tell: Tell) -> Iterator[tuple[bytes, bytes]]
 
 
 def _renewed(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
-    """The same, with a secret of their own for the members of the new cluster: there is none in a backup."""
+    """Yield the records with a fresh member secret for the new cluster, because backups omit the secret."""
     for key, value in pairs:
         if key != META_KEY:
             yield key, value

@@ -1,7 +1,7 @@
-"""Reads the last copy of a cluster's data: an intact state, and as much of the log as continues it.
+"""Salvage of the last copy of a cluster's data: an intact state, plus the log entries that continue it.
 
-Rules: nothing in the directory changes, so its node stays refused. A damaged, diverged or foreign state is refused
-here, too. Every reason why the result may differ from the cluster's data is reported.
+Rules: the directory is never modified, so a node that refused to start in it still does. Salvage also rejects a
+corrupt, diverged or foreign state. It reports every reason why the result may differ from the cluster's data.
 """
 
 from collections.abc import Iterator
@@ -33,7 +33,7 @@ from meteora.storage.salvaged_log import SalvagedLog, named_states, salvage_log
 
 @contextmanager
 def salvaged_member(name: Path, warn: Tell) -> Iterator[StoppedMember]:
-    """Yield the member in `name`, which may be a state that was set aside. Raises as `stopped_member`."""
+    """Yield the member in `name`, which may be a set-aside state. Raises the same errors as `stopped_member`."""
     refuse_member_folder(name)
     with ExitStack() as parts:
         with directory_errors(name):
@@ -69,7 +69,7 @@ def _read(name: Path, root: Path, warn: Tell) -> StoppedMember:
 
 
 def _state_path(root: Path) -> Path:
-    """Return the newest state that the log names, or else the oldest: a newer one may be half installed."""
+    """Return the newest state that the log refers to, or else the oldest: a newer one may be partly installed."""
     states = sorted((each.name for each in databases(root) if each.name != "raft"), key=lambda each: (len(each), each))
     if not states:
         raise DataDirectoryError(f"{root} has no state (kv/): use another member, or a backup")

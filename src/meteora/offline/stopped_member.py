@@ -1,8 +1,8 @@
-"""Reads the state of a stopped member with all of its log applied, and changes nothing in its directory.
+"""Read-only access to a stopped member's state, with its whole log applied.
 
-An acknowledged write is in the logs of a majority of the voters. So in any such majority, the log that ends in the
-highest term, and then last, has all of them: Raft could elect that member, and it would commit its whole log. The
-entries that nobody acknowledged had an unknown outcome, so they may be applied.
+An acknowledged write is in the logs of a quorum. In any quorum, the log with the highest last term, and then the
+highest last index, therefore contains every acknowledged write. Raft could elect that member, which would commit its
+whole log. Unacknowledged entries had an unknown outcome, so applying them is safe.
 """
 
 import shutil
@@ -30,7 +30,7 @@ from meteora.storage.stopped_log import StoppedLog
 
 
 class StoppedMember(NamedTuple):
-    """A member whose directory this process holds."""
+    """A stopped member whose directory this process has opened."""
 
     root: Path
     identity: Identity
@@ -48,14 +48,14 @@ class StoppedMember(NamedTuple):
 
     @property
     def knows_itself(self) -> bool:
-        """Whether the data reaches the node's own admission. A new node gets the log from its start."""
+        """Whether the data includes the entry that added this node. A new node receives the log from the start."""
         if self.members.has_instance(self.identity.node_id, self.identity.instance_id):
             return True
         records = (each.by_id.get(self.identity.node_id) for each in (self.stored_members, self.members))
         return any(each is not None and each.instance_id in (0, self.identity.instance_id) for each in records)
 
     def is_majority(self, identities: Collection[Identity]) -> bool:
-        """Return whether some directories are a majority of the voters, before and after the changes in the log."""
+        """Return whether `identities` form a quorum, both before and after the log's membership changes."""
         return all(_is_majority(identities, each) for each in (self.stored_members, self.members))
 
     @contextmanager
@@ -65,7 +65,7 @@ class StoppedMember(NamedTuple):
         Raises `StorageError` or `OSError`.
         """
         for path in self.state_path.iterdir():
-            # RocksDB never changes a table.
+            # SST files are immutable, so a link is enough.
             if path.suffix == ".sst":
                 (scratch / path.name).symlink_to(path.absolute())
             elif not path.name.startswith("LOG"):
@@ -77,7 +77,7 @@ class StoppedMember(NamedTuple):
 
 @contextmanager
 def stopped_member(name: Path) -> Iterator[StoppedMember]:
-    """Yield the member in `name`, and keep every node out of it. Raises `DataDirectoryError` or `StorageError`."""
+    """Lock the directory `name` and yield its member. Raises `DataDirectoryError` or `StorageError`."""
     refuse_aside(name)
     refuse_member_folder(name)
     with held_still(name) as lock:
@@ -106,7 +106,7 @@ def refuse_state(damage: str) -> NoReturn:
 
 
 def _is_majority(identities: Collection[Identity], members: Members) -> bool:
-    # A directory that has replaced a member lacks the entries that this one acknowledged.
+    # Match instance ids too: a replacement node lacks the entries that its predecessor acknowledged.
     found = {(each.node_id, instance_id) for each in identities for instance_id in (0, each.instance_id)}
     known = (node_id for node_id, member in members.by_id.items() if (node_id, member.instance_id) in found)
     return members.configuration.has_majority(known)
@@ -153,7 +153,7 @@ def refuse_aside(name: Path) -> None:
 
 
 def refuse_member_folder(name: Path) -> None:
-    """Raise `DataDirectoryError` with the right `-d` if `name` is member/, or a copy of it."""
+    """Raise `DataDirectoryError`, suggesting the correct `-d`, if `name` is member/ or a copy of it."""
     with directory_errors(name):
         if not (store_of(name) / LOCK).exists() and (name / "store" / "identity").exists():
             raise DataDirectoryError(
@@ -169,7 +169,7 @@ def is_aside(path: Path) -> bool:
 
 
 def last_aside(store: Path) -> Path | None:
-    """Return the state that was set aside last, unless the store is a member's again. Raises `OSError`."""
+    """Return the latest set-aside state, or None if there is none or the node has rejoined. Raises `OSError`."""
     identity = read_identity(store)
     if identity is not None and identity.cluster_id:
         return None

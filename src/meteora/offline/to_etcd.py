@@ -1,4 +1,4 @@
-"""Turns a backup, or the directory of a stopped member, into a snapshot that etcd restores."""
+"""Conversion of a backup or a stopped member's directory to an etcd snapshot."""
 
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager
@@ -21,17 +21,17 @@ from meteora.storage.rocks import MEBIBYTE, Rocks, without_advice
 
 
 class Target(NamedTuple):
-    """Where a snapshot goes."""
+    """The destination of a snapshot."""
 
     write: Callable[[bytes], object]
     show: Callable[[int, int], object]
-    """Gets the bytes that are written, and the size of the file."""
+    """A progress callback that receives the bytes written and the total size."""
     directory: Path | None
-    """The place for scratch files; None: the system's temporary directory."""
+    """The directory for scratch files, or None for the system's temporary directory."""
 
 
 class Written(NamedTuple):
-    """The facts about a new snapshot."""
+    """A summary of a newly written snapshot."""
 
     revision: int
     size_bytes: int
@@ -40,14 +40,14 @@ class Written(NamedTuple):
 
 
 def convert_member(member: StoppedMember, target: Target) -> Written:
-    """Write the data of a member, with its whole log; blocks. Raises `StorageError`."""
+    """Write a snapshot of a member with its whole log applied. Blocks. Raises `StorageError`."""
     header = new_header(member.identity.cluster_id, member.identity.node_id)
     with _scratch(target) as scratch, member.whole_state(scratch) as database:
         return _write(database, header, scratch, target)
 
 
 def convert_backup(file: BinaryIO, target: Target) -> Written:
-    """Write the data of a backup; blocks. Raises `BackupDamaged` or `StorageError`."""
+    """Convert a backup to a snapshot. Blocks. Raises `BackupDamaged` or `StorageError`."""
     reader = BackupReader(file)
     with _scratch(target) as scratch, closing(Rocks(scratch, SCRATCH)) as database:
         write_all(database, reader.records())
@@ -59,7 +59,7 @@ def convert_backup(file: BinaryIO, target: Target) -> Written:
 
 
 def copy_snapshot(file: BinaryIO, target: Target) -> Written:
-    """Check a file that is a snapshot already, and write it as it is; blocks. Raises as `convert_backup`."""
+    """Verify an etcd snapshot and copy it unchanged. Blocks. Raises `BackupDamaged` or `StorageError`."""
     with _scratch(target) as scratch, seekable(file, scratch) as source:
         checked = verify_snapshot(source, lambda _: None)
         source.seek(0)

@@ -1,7 +1,7 @@
-"""Reads all data that a stopped node has on disk, and reports damage.
+"""Verification of all data that a stopped node has on disk.
 
-Nothing is written into the directory, and no node can start in it meanwhile. Damage in one part never keeps the others
-from being read.
+The check writes nothing to the directory, and locks it so that no node can start. Corruption in one component does not
+stop the other components from being checked.
 """
 
 from contextlib import closing
@@ -27,7 +27,7 @@ _FIRST_STATE = "kv"
 
 
 class Verified(NamedTuple):
-    """The numbers of readable records and of damages."""
+    """Counts of the readable records and of the problems found."""
 
     entries: int
     keys: int
@@ -36,9 +36,9 @@ class Verified(NamedTuple):
 
 
 def verify(name: Path, tell: Tell) -> Verified:
-    """Read everything in the data directory `name`, and tell what is wrong, a line each; blocks, long.
+    """Verify the data directory `name`, passing one line per problem to the callback. May block for a long time.
 
-    Raises `DataDirectoryError` if a node is using it, or it is none.
+    Raises `DataDirectoryError` if a node is using the directory, or if it is not a data directory.
     """
     damages: list[str] = []
 
@@ -63,7 +63,7 @@ def verify(name: Path, tell: Tell) -> Verified:
 
 
 def _has_begun(root: Path, tell: Tell) -> bool:
-    """Whether a node of a cluster has its state here; then there must be all of it."""
+    """Return whether the directory should hold a member's complete data. Report problems with its identity."""
     try:
         refuse_unfinished_restore(root)
         identity = read_identity(root)
@@ -87,7 +87,7 @@ def _check_membership(path: Path, state: FoundState, tell: Tell) -> None:
 
 
 def _check_fit(path: Path, log: FoundLog, state: FoundState, tell: Tell) -> None:
-    """The state is one that the log leads to, and goes on from."""
+    """Check that the state's last applied entry is within the log, and that its term matches."""
     if state.position is None or log.state is None:
         return
     index, term = state.position

@@ -1,7 +1,7 @@
-"""The commands that restore a snapshot on each member of an etcd cluster.
+"""The commands for a rollback to etcd, which restore a snapshot on each member.
 
-Rule: each snapshot gets a new cluster token. etcd derives its ids from the token and the peer URLs. With the old
-token, it would accept a member that still has its data from before the swap.
+Rule: each snapshot gets a new cluster token. etcd derives its ids from the token and the peer URLs. With the old token,
+it would accept a member that still has its data from before the in-place migration.
 """
 
 import secrets
@@ -14,7 +14,7 @@ from meteora.storage.etcd_flags import read_flags
 
 
 def restore_steps(file: str, source: StoppedMember, given: Sequence[StoppedMember]) -> Iterator[str]:
-    """Yield the lines with each voter's command. A member that is not among `given` gets the paths of `source`."""
+    """Yield instructions with each voter's restore command. Members not in `given` use the paths of `source`."""
     members, flags, token = source.members, read_flags(source.root), _new_token()
     names, roots = _names_of_voters(members), {each.identity.node_id: each.root for each in given}
     scheme = "https" if flags and flags.has_peer_tls else "http"
@@ -36,13 +36,13 @@ def restore_steps(file: str, source: StoppedMember, given: Sequence[StoppedMembe
 
 
 def general_steps(file: str) -> Iterator[str]:
-    """Yield the lines for a snapshot of a backup, which may be restored on any hosts."""
+    """Yield generic restore instructions for a snapshot converted from a backup, whose hosts are unknown."""
     yield "Restore this one file on every member, with its own flags and this token. Omit --wal-dir if etcd has none."
     yield _command(file, "NAME", "DIRECTORY", "LOG_DIRECTORY", url="URL", cluster="NAME=URL,...", token=_new_token())
 
 
 def _names_of_voters(members: Members) -> dict[int, str]:
-    """Return a different name for each voter: etcd takes two URLs with one name for one member."""
+    """Return a unique name for each voter, because etcd treats URLs with the same name as one member."""
     names = {node_id: each.name for node_id, each in members.by_id.items() if not members.is_replica(node_id)}
     taken = list(names.values())
     return {node_id: name if name and taken.count(name) == 1 else f"node-{node_id}" for node_id, name in names.items()}

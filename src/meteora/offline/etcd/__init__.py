@@ -1,5 +1,6 @@
-"""Snapshots of etcd.
+"""Readers and writers for etcd snapshots.
 
-`bolt` reads their pages and `snapshot` their content. `records` makes a state of that; `reading` checks or exports it.
-`writing` makes a snapshot of a state, with `bolt_writer` for the pages, and `origin` for the records that etcd lacks.
+`bolt` reads the pages and `snapshot` decodes their content. `records` converts it to a Meteora state, and `reading`
+verifies or exports it. `writing` converts a state to a snapshot, using `bolt_writer` for the pages and `origin` for the
+records that have no etcd equivalent.
 """

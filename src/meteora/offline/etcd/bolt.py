@@ -1,14 +1,14 @@
-"""Reads a file of bbolt, the database of etcd: named buckets, each a B+ tree of pages. Numbers are little-endian.
+"""A reader for bbolt, etcd's database: named buckets, each a B+ tree of pages. Numbers are little-endian.
 
-    page            its number, kind, count of elements, and count of further pages that belong to it; then the elements
-    pages 0 and 1   the root of all buckets after each of the last two transactions, with a checksum
-    branch element  the place of a key, and the page below it
-    leaf element    flags, and the place of a key with its value behind it, counted from the element
-    bucket          a value in the root tree: the bucket's first page, or 0 and then a leaf page inline
+    page            id, type, element count and overflow page count; then the elements
+    pages 0 and 1   meta pages: the root bucket after each of the last two transactions, with a checksum
+    branch element  the offset of a key, and the child page
+    leaf element    flags, and the offset of a key followed by its value, relative to the element
+    bucket          a value in the root tree: the bucket's root page, or 0 followed by an inline leaf page
 
-Only pages 0 and 1 have a checksum.
+Only the meta pages have a checksum.
 
-Rule: whatever the file says, a walk ends within as many pages as the file has, and holds one value at a time.
+Rule: even in a malformed file, a traversal visits no more pages than the file has, and holds one value at a time.
 """
 
 import os
@@ -20,10 +20,10 @@ from meteora.config import HIGHEST_MAX_REQUEST_BYTES, MAX_KEY_BYTES
 from meteora.errors import BackupDamaged
 
 MAX_ITEM_BYTES: Final = HIGHEST_MAX_REQUEST_BYTES + MAX_KEY_BYTES
-"""Bytes of a key with its value. No node could take a longer one."""
+"""Maximum size of a key plus its value. No node could accept a larger item."""
 
 MAX_DEPTH: Final = 32
-"""Levels of a tree. Each branch has two pages below it at least, so no disk holds a deeper one."""
+"""Maximum tree depth. Each branch has at least two children, so a deeper tree would not fit on a disk."""
 
 MAGIC: Final = 0xED0CDAED
 VERSION: Final = 2
@@ -38,16 +38,16 @@ _BUCKET: Final = struct.Struct("<Q8x")
 
 
 class Item(NamedTuple):
-    """A key of a bucket, with its value."""
+    """A key-value pair in a bucket."""
 
     key: bytes
     value: bytes
     offset: int
-    """The place of the value in the file."""
+    """The file offset of the value."""
 
 
 class _Meta(NamedTuple):
-    """The database after one transaction."""
+    """A meta page, which describes the database after one transaction."""
 
     transaction: int
     page_bytes: int
@@ -56,23 +56,23 @@ class _Meta(NamedTuple):
 
 
 class Bolt:
-    """One database in a seekable file. All methods raise `BackupDamaged` if the file is damaged or can't be read."""
+    """A bbolt database in a seekable file. All methods raise `BackupDamaged` if it is corrupt or unreadable."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
         self.size_bytes = file.seek(0, os.SEEK_END)
         self.walked_bytes = 0
-        """Bytes of the pages that all walks have entered."""
+        """Total size of the pages visited by all traversals."""
         first = self._read_meta(0)
         self._meta = max(first, self._read_meta(first.page_bytes))
         self.transaction = self._meta.transaction
-        """The number of the last transaction."""
+        """The id of the last transaction."""
         expected_bytes = self._meta.pages * self._meta.page_bytes
         if self.size_bytes < expected_bytes:
             raise BackupDamaged(f"it ends at byte {self.size_bytes} of {expected_bytes}: copy or save it again")
 
     def bucket(self, name: bytes) -> Iterator[Item] | None:
-        """Return the items of a bucket, by key; None if there is no such bucket."""
+        """Return a bucket's items in key order, or None if the bucket does not exist."""
         found = next((each for each in self._walk(*self._extent(self._meta.root)) if each.key == name), None)
         if found is None:
             return None
@@ -83,7 +83,7 @@ class Bolt:
         return self._walk(*(self._extent(root) if root else inline))
 
     def read(self, offset: int, size_bytes: int) -> bytes:
-        """Return so many bytes of the file."""
+        """Read exactly `size_bytes` bytes at `offset`."""
         try:
             self._file.seek(offset)
             data = self._file.read(size_bytes)
@@ -100,13 +100,13 @@ class Bolt:
             raise BackupDamaged("a big-endian machine wrote it: copy that etcd with meteora import --from-etcd")
         if magic != MAGIC and not offset:
             raise BackupDamaged("it is neither a Meteora backup nor an etcd snapshot")
-        # bbolt would go on with the other page, and silently lose the last transaction.
+        # bbolt would fall back to the other meta page, and could silently lose the last transaction.
         if (magic, version, checksum) != (MAGIC, VERSION, fnv(data[:-8])) or page_bytes < PAGE.size + _META.size:
             raise damaged(offset, "its database header is invalid")
         return _Meta(transaction, page_bytes, pages, root)
 
     def _extent(self, page: int) -> tuple[int, int]:
-        """Return where a page begins, and where its last further page ends."""
+        """Return the start and end offsets of a page, including its overflow pages."""
         _, page_bytes, pages, _ = self._meta
         if not 2 <= page < pages:
             raise BackupDamaged(f"it is corrupt: it refers to page {page} of {pages}")
@@ -116,7 +116,7 @@ class Bolt:
         return page * page_bytes, (page + 1 + further) * page_bytes
 
     def _walk(self, begin: int, end: int) -> Iterator[Item]:
-        """Yield the items of the tree whose first page has this extent."""
+        """Yield the items of the tree whose root page spans `begin` to `end`."""
         last_key, left_bytes = b"", self.size_bytes
         path: list[Iterator[tuple[int, int]]] = [iter([(begin, end)])]
         while path:
@@ -149,7 +149,7 @@ class Bolt:
 
     def _items(self, begin: int, end: int, elements: bytes) -> Iterator[Item]:
         element = begin + PAGE.size
-        # The items follow the elements without a gap, so a wrong count or length shows.
+        # The items follow the elements contiguously, so a wrong count or length is detectable.
         offset = element + len(elements)
         for distance, key_bytes, value_bytes in _LEAF_ELEMENT.iter_unpack(elements):
             size_bytes = key_bytes + value_bytes
@@ -167,7 +167,7 @@ class Bolt:
 
 
 def damaged(offset: int, what: str) -> BackupDamaged:
-    """Return the error for damage at a place in the file."""
+    """Return the error for corruption at a file offset."""
     return BackupDamaged(f"it is corrupt at byte {offset}: {what}")
 
 

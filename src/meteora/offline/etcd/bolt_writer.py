@@ -1,12 +1,12 @@
-"""Writes a file of bbolt as a stream. `meteora.offline.etcd.bolt` describes the format.
+"""A streaming writer for bbolt files. `meteora.offline.etcd.bolt` describes the format.
 
-    pages 0 and 1   the root and the size
-    page 2          an empty list of free pages
-    then            the tree of each bucket, from its leaves up; last the root, which names the buckets
+    pages 0 and 1   meta pages: the root page and the page count
+    page 2          an empty freelist
+    then            each bucket's tree, leaves first; finally the root page, which lists the buckets
 
-The first pages depend on all others. So the writer goes through the items twice, and first only adds up their lengths.
+The meta pages depend on all other pages, so the writer makes two passes. The first only adds up the item lengths.
 
-Rule: the writer holds one leaf at a time, and the first key of each leaf.
+Rule: the writer holds one leaf at a time, plus the first key of each leaf.
 """
 
 import math
@@ -20,13 +20,13 @@ from meteora.offline.etcd.bolt import BRANCH, LEAF, MAGIC, PAGE, VERSION, fnv
 PAGE_BYTES: Final = 4_096
 
 LEAF_BYTES: Final = 16 * PAGE_BYTES
-"""Bytes after which a leaf ends. The rest of its last page is lost, so leaves of one page could double the file."""
+"""Size at which a leaf is closed. Its last page is padded, so single-page leaves could double the file size."""
 
 BRANCH_ELEMENTS: Final = 120
-"""Pages below a branch at most. One page holds so many revisions."""
+"""Maximum children per branch. This many revision keys fit in one page."""
 
 LAST_TRANSACTION: Final = 1
-"""The number of the file's last transaction. In a file that bbolt has written to or copied, it is higher."""
+"""The id of the file's last transaction. It is higher in a file that bbolt has modified or copied."""
 
 _META: Final = 4
 _FREE_LIST: Final = 16
@@ -45,31 +45,31 @@ class Value(Protocol):
 
 Items = Iterable[tuple[bytes, Value]]
 Buckets = Mapping[bytes, Callable[[], Items]]
-"""By the name of each bucket, a function that returns its items in ascending order, and the same ones each time."""
+"""For each bucket name, a function that returns the items in key order. Every call must return the same items."""
 
 
 class _Node(NamedTuple):
-    """A page with its further pages."""
+    """A page and its overflow pages."""
 
     page: int
     pages: int
     kind: int
     items: Sequence[tuple[bytes, Value]]
-    """The values of a branch are the numbers of the pages below it."""
+    """The keys and values. In a branch, the values are child page ids."""
     flags: int
 
 
 class BoltWriter:
-    """The bytes of one database."""
+    """A serializer for one database."""
 
     def __init__(self, buckets: Buckets) -> None:
         self._buckets = buckets
         self._next_page = 0
         self.size_bytes = 0
-        """Known from the first piece that is not empty."""
+        """The file size, valid once `pieces` has yielded a non-empty chunk."""
 
     def pieces(self) -> Iterator[bytes]:
-        """Yield the file. Until the size is known, yield an empty piece after each short step."""
+        """Yield the file in chunks. During the sizing pass, yield an empty chunk after each short step."""
         root = 0
         for node in self._nodes():
             root = node.page
@@ -91,7 +91,7 @@ class BoltWriter:
         yield self._placed(LEAF, buckets, _data_bytes(buckets), _IS_BUCKET)
 
     def _tree(self, items: Items) -> Generator[_Node, None, bytes]:
-        """Yield the nodes of a bucket, and return the number of its root as a branch has it."""
+        """Yield a bucket's nodes, and return its encoded root page id."""
         level = []
         for leaf, data_bytes in _leaves(items):
             node = self._placed(LEAF, leaf, data_bytes)
@@ -99,7 +99,7 @@ class BoltWriter:
             yield node
         while len(level) > 1:
             below, level = level, []
-            # Equal shares, because bbolt panics at a branch with only one page below it.
+            # Split evenly, because bbolt panics on a branch with a single child.
             count = math.ceil(len(below) / BRANCH_ELEMENTS)
             for first, end in pairwise(len(below) * number // count for number in range(count + 1)):
                 node = self._placed(BRANCH, below[first:end], sum(len(key) for key, _ in below[first:end]))
@@ -114,7 +114,7 @@ class BoltWriter:
 
 
 def _leaves(items: Items) -> Iterator[tuple[list[tuple[bytes, Value]], int]]:
-    """Yield the items of each leaf, with the bytes of their keys and values. An empty bucket has one leaf."""
+    """Yield each leaf's items and the total size of their keys and values. An empty bucket has one leaf."""
     leaf: list[tuple[bytes, Value]] = []
     data_bytes = 0
     for item in items:

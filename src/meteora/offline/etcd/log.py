@@ -1,14 +1,15 @@
-"""Reads etcd's write-ahead log: files named SEQUENCE-INDEX.wal, whose entries usually begin at that index.
+"""A reader for etcd's write-ahead log: files named SEQUENCE-INDEX.wal, whose entries usually start at INDEX.
 
-    frame    8 bytes, little-endian: the length of the record; with the top bit, bits 56 to 58 count the padding
-    record   `log_pb2.Record`. An entry replaces all earlier ones from its index on
+    frame    8 bytes, little-endian: the record length; if the top bit is set, bits 56 to 58 are the padding length
+    record   `log_pb2.Record`. An entry overwrites all earlier entries at or above its index
     end      zeros, or the end of the file
 
-The checksum of a record continues from the one before, so each can be checked alone. Python is too slow to check them
-all. The reader skips that only for a request that the database has applied, and that follows the entry before it.
-A record that a crash has torn looks like damage that hides later records, so both are errors. etcd repairs the former.
+Each record's checksum is seeded with the previous record's, so any record can be verified on its own. Python is too
+slow to verify them all. The reader skips only normal entries that are already applied and directly follow the previous
+entry. A torn write is indistinguishable from corruption that hides later records, so both are errors. etcd repairs torn
+writes.
 
-Rule: whatever the files say, the reader holds one record at a time, and a few numbers for each entry that it returns.
+Rule: even with malformed files, the reader holds one record at a time, plus a few numbers per returned entry.
 """
 
 import os
@@ -30,7 +31,7 @@ _FRAME_BYTES: Final = 8
 _MEMBER_CHANGE: Final = 1
 
 _END_BYTES: Final = 1 << 20
-"""Bytes after a length of 0 that must be zeros, too. A lost block is shorter."""
+"""Bytes that must also be zero after a zero length field. A lost disk block is smaller than this."""
 
 _CRC_TABLE: Final = tuple(
     reduce(lambda value, _: value >> 1 ^ 0x82F63B78 * (value & 1), range(8), byte) for byte in range(256)
@@ -44,29 +45,29 @@ class Change(NamedTuple):
     index: int  # type: ignore[assignment]  # hides tuple.index
     of_members: log_pb2.MemberChange | None = None
     granted: int | None = None
-    """The lease that it grants."""
+    """The id of the lease that the entry grants."""
     revoked: int | None = None
     enables_auth: bool = False
 
 
 @dataclass(slots=True)
 class Log:
-    """The facts about one member's log."""
+    """A summary of one member's log."""
 
     first_index: int
     """The index in the name of its oldest file."""
     restored_ids: Sequence[int]
-    """The members that a restore has named, if the log begins with one."""
+    """The member ids that a snapshot restore wrote, if the log starts with a restore."""
     cluster_id: int = 0
     member_id: int = 0
     last_index: int = 0
     commit_index: int = 0
     changes: list[Change] = field(default_factory=list)
-    """All changes after the applied index, and the earlier changes of the members that were read."""
+    """All changes after the applied index, plus earlier membership changes in the files that were read."""
 
 
 class _Frame(NamedTuple):
-    """A record that was not checked."""
+    """A record whose checksum has not been verified."""
 
     record: Record
     crc_before: int
@@ -78,9 +79,9 @@ class _Frame(NamedTuple):
 
 
 def read_log(directory: Path, since_index: int, applied_index: int) -> Log:
-    """Read the log from the entry after `since_index` on, which is at most `applied_index`; blocks.
+    """Read the log after `since_index`, which must not exceed `applied_index`. Blocks.
 
-    Raises `BackupDamaged` if it is missing or damaged, or does not fit the database. Raises `OSError`.
+    Raises `BackupDamaged` if the log is missing, corrupt or inconsistent with the database. Also raises `OSError`.
     """
     paths = log_files(directory)
     names = [[int(number, 16) for number in re.findall(r"[0-9a-f]{16}", path.name)] for path in paths]
@@ -104,7 +105,7 @@ def read_log(directory: Path, since_index: int, applied_index: int) -> Log:
 
 
 def _restored_ids(first_file: Path) -> list[int]:
-    """Return the members of the first entries, if a vote in term 1 follows them. Only a restore writes such a vote."""
+    """Return the member ids in the first entries if a term 1 vote follows them, which only a restore writes."""
     ids: list[int] = []
     try:
         with first_file.open("rb") as file:
@@ -118,7 +119,7 @@ def _restored_ids(first_file: Path) -> list[int]:
                         break
                     ids.append(log_pb2.MemberChange.FromString(entry.data).member_id)
     except (BackupDamaged, DecodeError):
-        pass  # Damage counts only in the files that etcd would read.
+        pass  # Corruption matters only in the files that etcd would read.
     return []
 
 
@@ -152,7 +153,7 @@ def _take(log: Log, frame: _Frame, applied_index: int) -> None:
     elif record.type == Record.SNAPSHOT:
         position = log_pb2.Position.FromString(record.data)
         if position.index > log.last_index:
-            # A leader has sent its database in place of entries, which may have changed anything.
+            # The leader sent a snapshot instead of entries, so anything may have changed.
             log.last_index = position.index
             log.changes += [Change(position.term, position.index)] if position.index > applied_index else []
     elif record.type != Record.CRC or record.data:
@@ -174,7 +175,7 @@ def _take_entry(log: Log, frame: _Frame, applied_index: int) -> None:
 
 
 def _change_by(entry: log_pb2.Entry) -> Change | None:
-    """Return None for an entry that leaves the data as it is, such as a new leader's or a login."""
+    """Return the entry's change, or None if it modifies no data, like a new leader's empty entry or a login."""
     change = Change(entry.term, entry.index)
     if entry.type == _MEMBER_CHANGE:
         return change._replace(of_members=log_pb2.MemberChange.FromString(entry.data))
@@ -189,7 +190,7 @@ def _change_by(entry: log_pb2.Entry) -> Change | None:
 
 
 def crc32c(data: bytes, crc: int = 0) -> int:
-    """Return the CRC-32C of `data`, which follows bytes with the checksum `crc`."""
+    """Return the CRC-32C of `data`, continuing from the checksum `crc`."""
     crc ^= 0xFFFFFFFF
     for byte in data:
         crc = _CRC_TABLE[(crc ^ byte) & 0xFF] ^ crc >> 8

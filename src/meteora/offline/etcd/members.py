@@ -1,8 +1,8 @@
-"""The members of an etcd cluster, as one member's files have them.
+"""The membership of an etcd cluster, as recorded in one member's files.
 
-Since 3.6, etcd takes them from the bucket `members`. Before, it takes them from the v2 store in its newest file
-member/snap/*.snap, and applies the changes in its log. The bucket of those releases can't be trusted: a restore by 3.4
-leaves the old members in it, and 3.5.1 to 3.5.19 store neither promotions nor new URLs there.
+Since 3.6, etcd loads the membership from the `members` bucket. Earlier releases load it from the v2 store in the newest
+member/snap/*.snap file, and replay the changes in the log. Their bucket is unreliable: a restore by 3.4 leaves the old
+members in it, and 3.5.1 to 3.5.19 store neither promotions nor URL updates there.
 """
 
 import json
@@ -28,7 +28,7 @@ class EtcdMember(NamedTuple):
 
 
 class EtcdMembers:
-    """The members at one index of the log. All methods raise `BackupDamaged`."""
+    """The membership at one log index. All methods can raise `BackupDamaged`."""
 
     def __init__(self, index: int, by_id: dict[int, EtcdMember], removed: Collection[int] = ()) -> None:
         self.index = index
@@ -37,14 +37,14 @@ class EtcdMembers:
 
     @classmethod
     def of_database(cls, bolt: Bolt, applied_index: int) -> "EtcdMembers":
-        """Return the members in the bucket."""
+        """Load the membership from the `members` bucket."""
         with _reading("the members bucket"):
             by_id = {_id(item.key): _member(json.loads(item.value)) for item in bolt.bucket(b"members") or ()}
             return cls(applied_index, by_id, [_id(item.key) for item in bolt.bucket(b"members_removed") or ()])
 
     @classmethod
     def of_snapshots(cls, directory: Path) -> "EtcdMembers":
-        """Return the members in the newest snapshot file; none at index 0 without one. Raises `OSError`, too."""
+        """Load the membership from the newest snapshot file, or return an empty one at index 0. Can raise `OSError`."""
         path = max(directory.glob("*.snap"), default=None)
         if path is None:
             return cls(0, {})

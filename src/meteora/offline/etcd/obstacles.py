@@ -1,4 +1,4 @@
-"""The contents of a readable database of etcd that forbid a swap. Each obstacle is a sentence with its cure."""
+"""Data in a readable etcd database that blocks an in-place migration. Each blocker is a message with its fix."""
 
 from collections.abc import Iterator
 
@@ -9,21 +9,22 @@ from meteora.state.users import MAX_NAME_CHARACTERS
 
 
 class Obstacles:
-    """The obstacles in one database, once `take` has got all its changes."""
+    """The migration blockers in one database. Pass every key change to `take` before iterating."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot
         self._long_keys: set[bytes] = set()
 
     def take(self, change: KeyChange) -> None:
-        """Note the next change."""
+        """Process the next key change."""
         if len(key := change.pair.key) > MAX_KEY_BYTES:
             (self._long_keys.discard if change.is_deletion else self._long_keys.add)(key)
 
     def __iter__(self) -> Iterator[str]:
-        """Yield each obstacle. Raises `BackupDamaged`."""
+        """Yield each blocker. Raises `BackupDamaged`."""
         for alarm in self._snapshot.alarms():
-            # The alarm names a member that differs from the leader, or none. The leader may be the damaged one.
+            # The alarm identifies a member that differs from the leader, or no member. The leader may be the corrupt
+            # one.
             if alarm.alarm == CORRUPT:
                 yield (
                     f"etcd has the alarm CORRUPT for member {alarm.memberID:x}: replace the member whose data differs, "
@@ -39,7 +40,7 @@ class Obstacles:
 
 
 def long_key_obstacle(key: bytes) -> str:
-    """Return the obstacle of a key that is too long."""
+    """Return the blocker message for an oversized key."""
     return (
         f"the key that begins with {key[:50]!r} has {len(key)} bytes, and a node accepts at most {MAX_KEY_BYTES}: "
         "delete it in etcd"

@@ -1,9 +1,9 @@
-r"""The bucket `meteora` in a snapshot that Meteora wrote for etcd: the records for which etcd has no place.
+r"""The `meteora` bucket in a snapshot that Meteora wrote for etcd: the records with no etcd equivalent.
 
-    "\0header"   the header of a backup, as JSON (see `meteora.state.backup`)
-    others       records of the state as they are: position, members, sessions, tokens, alarms, the times of leases
+    "\0header"   a backup header, as JSON (see `meteora.state.backup`)
+    other keys   state records: log position, members, sessions, tokens, alarms, lease times
 
-etcd keeps the bucket, and changes all else. So the bucket counts only in a file to which bbolt has never written.
+etcd preserves this bucket while it updates the others, so the bucket is valid only if bbolt never wrote to the file.
 """
 
 from collections.abc import Iterator
@@ -47,20 +47,20 @@ _RESTORED: Final = (
     SESSIONS_DROPPED_KEY,
     TOKEN_PREFIX,
 )
-"""The prefixes of the records that a restore takes as they are. Passwords are not here: etcd would keep old ones."""
+"""Prefixes of the records that a restore copies verbatim. Passwords are excluded: etcd would retain stale ones."""
 
 
 def origin_items(view: View, header: Header) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the items of the bucket for a state, ascending."""
+    """Yield the bucket's items for a state, in key order."""
     yield _HEADER_KEY, encode_json(header)
     for prefix in sorted((*_DESCRIBING, *_RESTORED)):
         for key, record in view.scan(*prefix_range(prefix)):
-            # The running cluster must not take a node with this file for a member.
+            # Strip the secret, so that this file cannot be used to pose as a member of the running cluster.
             yield key, with_secret(record, b"") if key == META_KEY else record
 
 
 class Origin:
-    """The state of Meteora of which a snapshot was made."""
+    """The Meteora state that a snapshot was taken from."""
 
     def __init__(self, bolt: Bolt) -> None:
         """Use `of`."""
@@ -71,7 +71,7 @@ class Origin:
             self.header = decode_json(Header, found[_HEADER_KEY])
             decode_level(Path("it"), found.get(LEVEL_KEY))
             self.position = decode_position(Path("it"), found[APPLIED_KEY])
-            """The index and the term of the entry that was applied last."""
+            """The index and term of the last applied entry."""
             Members.decode(found.get(MEMBERSHIP_KEY, b""))
         except ReleaseTooOld:
             raise BackupDamaged(
@@ -82,11 +82,11 @@ class Origin:
 
     @classmethod
     def of(cls, bolt: Bolt) -> Self | None:
-        """Return the origin of a file; None unless it is as Meteora wrote it. Raises `BackupDamaged`."""
+        """Return the origin of an unmodified file written by Meteora, otherwise None. Raises `BackupDamaged`."""
         return cls(bolt) if bolt.transaction == LAST_TRANSACTION and bolt.bucket(BUCKET) is not None else None
 
     def records(self) -> Iterator[tuple[bytes, bytes]]:
-        """Yield the records that a restore takes as they are."""
+        """Yield the records that a restore copies verbatim."""
         return (pair for pair in self._items() if pair[0].startswith(_RESTORED))
 
     def _items(self) -> Iterator[tuple[bytes, bytes]]:

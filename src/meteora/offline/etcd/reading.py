@@ -1,4 +1,4 @@
-"""Checks a snapshot of etcd, and reads keys from one, without a restore."""
+"""Verification of an etcd snapshot, and key export from one, without a restore."""
 
 import shutil
 import struct
@@ -24,15 +24,15 @@ from meteora.storage.rocks import Rocks
 
 _KIND: Final = b"k"
 _PLACE: Final = struct.Struct(">QI?")
-"""The place and the length of a version in the file, and whether it has a lease."""
+"""A key version's file offset and length, and whether it has a lease."""
 
 
 class Checked(NamedTuple):
-    """The facts about a complete and undamaged snapshot."""
+    """A summary of a verified snapshot."""
 
     revision: int
     changes: int
-    """Versions and deletions of keys."""
+    """The number of key versions and tombstones."""
     leases: int
     users: int
     roles: int
@@ -42,11 +42,11 @@ class Checked(NamedTuple):
     header: Header | None
     """Where and when Meteora took the snapshot; None if etcd has written to it."""
     obstacles: list[str]
-    """The contents that forbid a swap."""
+    """Blockers for an in-place migration."""
 
 
 def verify_snapshot(file: BinaryIO, tell: Callable[[int], object]) -> Checked:
-    """Read all of a seekable snapshot; blocks. `tell` gets the progress in bytes. Raises `BackupDamaged`."""
+    """Verify a seekable snapshot, reporting progress in bytes to the callback. Blocks. Raises `BackupDamaged`."""
     bolt = Bolt(file)
     check_hash(bolt, lambda offset: tell(offset // 2))
     snapshot, changes = Snapshot(bolt), 0
@@ -96,7 +96,7 @@ def _places(snapshot: Snapshot, prefix: bytes, revision: int) -> Iterator[Write]
 
 @contextmanager
 def seekable(file: BinaryIO, directory: Path | None) -> Iterator[BinaryIO]:
-    """Yield the file, or a copy if it is a pipe: in `directory`, or the system's temporary one. Raises `OSError`."""
+    """Yield the file, or for a pipe a copy in `directory` (None: the temporary directory). Raises `OSError`."""
     if file.seekable():
         yield file
         return

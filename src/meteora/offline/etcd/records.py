@@ -1,12 +1,12 @@
-"""Turns a snapshot of etcd into the records of a state, in their order.
+"""Conversion of an etcd snapshot to state records in key order.
 
-etcd stores changes by revision, and a state has the latest versions by key. A scratch database sorts them, so memory
-grows only with leases, users and roles, as a node's does:
+etcd stores changes by revision, whereas a state stores the latest versions by key. A scratch database sorts them, so
+memory use grows only with leases, users and roles, as it does in a node:
 
-1. Each change replaces or deletes the version of its key. A long value stays in the file, and its place is noted.
-2. Each version that is left adds the records for its lease and its long value.
-3. The changes of the last revision become the history, because a watch may begin there.
-4. A scan yields all records, and reads the long values in the order of the file.
+1. Each change overwrites or deletes its key's version. For a large value, only the file offset is stored.
+2. Each remaining version adds the records for its lease and its large value.
+3. The changes of the last revision become the history, because a watch may start there.
+4. A scan yields all records, and reads the large values in file order.
 """
 
 import struct
@@ -52,23 +52,23 @@ from meteora.storage.snapshot_files import remove
 
 INDEX: Final = 1
 TERM: Final = 1
-"""The position of a state from etcd: its log begins after this entry."""
+"""The log position of a state converted from etcd. The log starts after this entry."""
 
 _HASHING: Final = (0.0, 0.1)
 _READING: Final = (0.1, 0.55)
 _LINKING: Final = (0.55, 0.7)
 _WRITING: Final = (0.7, 1.0)
-"""The shares of the whole time at which each step usually begins and ends."""
+"""Typical start and end of each step, as fractions of the total time."""
 
 _TOLD_RECORDS: Final = 100
-"""Records between two reports of the progress."""
+"""Records between progress reports."""
 
 _PLACE: Final = struct.Struct(">QI")
 
 
 @dataclass(slots=True)
 class Contents:
-    """The facts about a snapshot."""
+    """A summary of a snapshot."""
 
     revision: int = 0
     keys: int = 0
@@ -78,16 +78,16 @@ class Contents:
     is_auth_enabled: bool = False
     has_root_password: bool = False
     orphans: int = 0
-    """Keys whose lease the snapshot lacks. etcd would keep them forever, so they lose the lease."""
+    """The number of keys whose lease is missing. etcd would keep them forever, so they are detached from it."""
     header: Header | None = None
     """Where and when Meteora took the snapshot; None if etcd has written to it."""
 
 
 class Conversion:
-    """The records of one snapshot."""
+    """The conversion of one snapshot to state records."""
 
     def __init__(self, bolt: Bolt, tell: Callable[[int], object], *, checks_hash: bool) -> None:
-        """`tell` gets the progress, as a share of the file's bytes. Raises `BackupDamaged`."""
+        """Open the snapshot. The callback receives the progress, scaled to the file size. Raises `BackupDamaged`."""
         self._bolt = bolt
         self._tell = tell
         if checks_hash:
@@ -101,13 +101,13 @@ class Conversion:
         self._changes = 0
         self._last_revision = 0
         self._last_places = bytearray()
-        """The places of that revision's changes in the file."""
+        """The file offsets and lengths of the changes in `_last_revision`."""
         self._written = 0
         self.contents = Contents(leases=len(self._leases), header=self._origin.header if self._origin else None)
-        """Complete once `records` has ended."""
+        """The snapshot's summary, complete once `records` is exhausted."""
 
     def records(self, scratch: Path) -> Generator[tuple[bytes, bytes], None, None]:
-        """Yield all records, ascending. `scratch` is a new directory. Raises `BackupDamaged` or `StorageError`."""
+        """Yield all records in key order. `scratch` is a new directory. Raises `BackupDamaged` or `StorageError`."""
         with closing(Rocks(scratch, SCRATCH)) as database:
             write_all(database, self._versions())
             write_all(database, self._links(database))

@@ -1,7 +1,7 @@
-"""Describes the files of one stopped etcd, so that the members can tell whose database has all acknowledged writes.
+"""The report on a stopped etcd's files, which members use to find a database with all acknowledged writes.
 
-etcd 3.4 stores its applied index only with a change of keys or users. So an entry after that index may be in effect:
-the report says up to where the leases, the members and the state of auth show that.
+etcd 3.4 persists its applied index only when keys or users change, so later entries may already be applied. The report
+includes the last such entry that the leases, the membership and the authentication state confirm.
 """
 
 from collections.abc import Callable, Collection, Iterator, Sequence
@@ -26,9 +26,9 @@ _log = get_logger("swap")
 def read_report(
     database: BinaryIO, snapshots: Path, log_directory: Path, tell: Callable[[int], object]
 ) -> tuple[swap_pb2.Report, Survey]:
-    """Read a member's database, snapshot files and log; blocks. Without a usable log, the report has no ids.
+    """Read a member's database, snapshot files and log. Blocks. Without a usable log, the report has no ids.
 
-    `tell` gets the bytes of the database that were read. Raises `BackupDamaged` or `OSError`.
+    The callback receives the number of database bytes read. Raises `BackupDamaged` or `OSError`.
     """
     bolt = Bolt(database)
     snapshot = Snapshot(bolt)
@@ -39,7 +39,8 @@ def read_report(
     try:
         base = stored if survey.has_storage_version else EtcdMembers.of_snapshots(snapshots)
         log = read_log(log_directory, min(base.index, report.applied_index), report.applied_index)
-        # A restore that no etcd has run on names its members in its log, whichever release made the database.
+        # Until etcd first starts on a restored directory, the members are in the log, whichever release wrote the
+        # database.
         is_unused = 0 < len(log.restored_ids) == log.last_index
         base = EtcdMembers(0, {}) if is_unused else base
         _replay(base, stored.by_id.keys(), log, report.applied_index)
@@ -59,7 +60,7 @@ def _replay(members: EtcdMembers, stored_ids: Collection[int], log: Log, applied
         of_members = change.of_members
         if of_members is None or not members.index < change.index <= max(log.commit_index, applied_index):
             continue
-        # A flag limits the learners, so only the database shows whether etcd has accepted one.
+        # A flag limits the number of learners, so only the database shows whether etcd accepted this one.
         is_learner = of_members.type == MemberChange.ADD_LEARNER
         if not is_learner or of_members.member_id in stored_ids or change.index > applied_index:
             members.apply(of_members)
@@ -76,7 +77,7 @@ def _describe_log(report: swap_pb2.Report, log: Log, snapshot: Snapshot) -> None
 
 
 def _effective(changes: Sequence[Change], log: Log, snapshot: Snapshot) -> Sequence[Change]:
-    """Return the first changes, as far as applying them would leave the data as it is."""
+    """Return the leading changes that the data already reflects, so that applying them would have no effect."""
 
     def is_checkable(change: Change) -> bool:
         if change.of_members is not None:

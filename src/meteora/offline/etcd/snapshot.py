@@ -1,16 +1,16 @@
-"""The content of a snapshot of etcd: a bbolt database, and then its SHA-256. `member/snap/db` lacks only the hash.
+"""The content of an etcd snapshot: a bbolt database followed by its SHA-256. `member/snap/db` lacks only the hash.
 
-    key                   revision (u64, big-endian), "_", number (u64), and "t" for a deletion  ->  mvccpb.KeyValue
+    key                   revision (u64, big-endian), "_", sub-revision (u64), "t" if tombstone  ->  mvccpb.KeyValue
     meta                  the compacted revision; since 3.6 `storageVersion`
     lease                 id  ->  leasepb.Lease
     alarm                 etcdserverpb.AlarmMember  ->  nothing
     auth                  `authEnabled`
     authUsers, authRoles  name  ->  authpb.User, authpb.Role
 
-These buckets are the same from 3.4 to 3.7. The others describe the members.
+These buckets are the same from 3.4 to 3.7. The remaining buckets describe the membership.
 
-Rule: a user gets no right that etcd would deny. A permission or a password that etcd can't use is left out. Only
-an argon2 hash stays: Meteora has put it there, and etcd replaces it when the password changes.
+Rule: a user gets no access that etcd would deny, so permissions and passwords that etcd cannot use are dropped. The
+exception is an argon2 hash: Meteora wrote it, and etcd replaces it when the password changes.
 """
 
 import hashlib
@@ -30,10 +30,10 @@ from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS
 from meteora.state.users import FROM_KEY, Access, Permission, Role, User
 
 NEWEST_VERSION: Final = (3, 7)
-"""The last etcd whose format is known. A later one may store what this reader would miss."""
+"""The newest supported etcd format. A later release may store data that this reader would miss."""
 
 _HASHED_BYTES: Final = 1 << 20
-"""Bytes that the hash takes at a time."""
+"""Chunk size for hashing."""
 
 _CHANGE_KEY: Final = re.compile(rb"[\x00-\x7f].{7}_.{8}t?", re.DOTALL)
 _REVISION: Final = struct.Struct(">Q")
@@ -49,16 +49,16 @@ _Message = TypeVar("_Message", bound=Message)
 
 
 class KeyChange(NamedTuple):
-    """A put or a deletion in the history of the keys."""
+    """A put or a deletion in the key history."""
 
     pair: KeyValue
-    """The key after a put; only the key's name after a deletion."""
+    """The key-value pair after a put. For a deletion, only the key is set."""
     is_deletion: bool
     item: Item
 
 
 def check_hash(bolt: Bolt, tell: Callable[[int], object]) -> None:
-    """Raise `BackupDamaged` unless the file ends with its hash. Call `tell` with the bytes that were read."""
+    """Raise `BackupDamaged` unless the file ends with its hash. The callback receives the progress in bytes."""
     if bolt.size_bytes % SEALED_BYTES != DIGEST_BYTES:
         raise BackupDamaged(
             "it does not end with the hash that etcdctl snapshot save adds. If it is the member/snap/db file of a "
@@ -73,12 +73,12 @@ def check_hash(bolt: Bolt, tell: Callable[[int], object]) -> None:
 
 
 class Snapshot:
-    """The data of one etcd. All methods raise `BackupDamaged` if they are damaged, or of a later etcd."""
+    """One etcd member's data. All methods raise `BackupDamaged` if it is corrupt or its format is too new."""
 
     def __init__(self, bolt: Bolt) -> None:
         self._bolt = bolt
         self.revision = 1
-        """The latest revision, once `changes` has ended."""
+        """The latest revision, valid once `changes` is exhausted."""
         self.compacted_revision = 0
         for key, value, offset in self._bucket(b"meta"):
             if key == b"storageVersion":
@@ -89,7 +89,7 @@ class Snapshot:
         self.revision = max(self.revision, self.compacted_revision)
 
     def changes(self) -> Iterator[KeyChange]:
-        """Yield the changes that no compaction has removed, oldest first. The last one of a key is its state."""
+        """Yield the uncompacted changes, oldest first. A key's last change is its current state."""
         for item in self._bucket(b"key"):
             revision = _revision(item.key, item.offset)
             self.revision = max(self.revision, revision)
@@ -103,11 +103,11 @@ class Snapshot:
             yield KeyChange(pair, is_deletion, item)
 
     def value_at(self, offset: int, size_bytes: int) -> bytes:
-        """Return the value of a put again, by the place and the length of its item."""
+        """Reread the value of a put, given its item's offset and length."""
         return _decoded(KeyValue, Item(b"", self._bolt.read(offset, size_bytes), offset)).value
 
     def leases(self) -> Iterator[tuple[int, int]]:
-        """Yield the id of each lease, with the seconds that it was granted for."""
+        """Yield each lease's id and granted TTL in seconds."""
         for item in self._bucket(b"lease"):
             lease = _decoded(lease_pb2.Lease, item)
             if not lease.ID or item.key != lease.ID.to_bytes(8, signed=True) or not 1 <= lease.TTL <= MAX_TTL_SECONDS:
@@ -115,18 +115,18 @@ class Snapshot:
             yield lease.ID, lease.TTL
 
     def alarms(self) -> Iterator[rpc_pb2.AlarmMember]:
-        """Yield the alarms that are raised."""
+        """Yield the active alarms."""
         for item in self._bolt.bucket(b"alarm") or ():
             yield _decoded(rpc_pb2.AlarmMember, item._replace(value=item.key))
 
     def is_auth_enabled(self) -> bool:
-        """Return whether requests need a user."""
+        """Return whether authentication is enabled."""
         is_enabled = False
         for key, value, offset in self._bucket(b"auth"):
             if key == b"authEnabled" and value in (b"\x00", b"\x01"):
                 is_enabled = value == b"\x01"
             elif key != b"authRevision":
-                # Damage here must not open the store to everybody.
+                # Fail closed: corruption here must not disable authentication.
                 raise damaged(offset, "its authentication setting is invalid")
         return is_enabled
 

@@ -1,9 +1,9 @@
-"""Reads all of a database of etcd once: for its obstacles, and for the digests by which members compare their data.
+"""A full scan of an etcd database, for migration blockers and for the digests that members compare.
 
-The digest of the keys at a revision is the sum of the checksums of their versions then. So it is equal on members that
-have stopped at different revisions, or compacted different ones.
+The key digest at a revision is the sum of the checksums of all versions live at that revision. It therefore matches
+across members that stopped or compacted at different revisions.
 
-The reader holds the name of each key, and three numbers for each change. etcd's own index holds as much.
+The scan keeps every key and three numbers per change in memory, as much as etcd's own index does.
 """
 
 from array import array
@@ -19,14 +19,14 @@ from meteora.offline.etcd.snapshot import Snapshot
 from meteora.pb.swap_pb2 import Digests, Report
 
 _TOLD_ITEMS: Final = 1000
-"""Items between two reports of the progress."""
+"""Items between progress reports."""
 
 
 class Survey:
-    """The facts about one database. Only the constructor reads it."""
+    """The scan results for one database. Only the constructor reads the file."""
 
     def __init__(self, bolt: Bolt, tell: Callable[[int], object]) -> None:
-        """Read the database; blocks. `tell` gets the bytes that were read. Raises `BackupDamaged`."""
+        """Scan the database, reporting progress in bytes to the callback. Blocks. Raises `BackupDamaged`."""
         snapshot = Snapshot(bolt)
         self._revisions, self._digests, self._checksums = array("Q", [0]), array("Q", [0]), array("I", [0])
         self.keys, self.obstacles = self._read_keys(snapshot, lambda: tell(bolt.walked_bytes))
@@ -41,7 +41,7 @@ class Survey:
         is_compacting = compacted != meta.get(b"scheduledCompactRev", b"")
         self._scope = "" if is_compacting else f"compacted at {int.from_bytes(compacted[:8])}"
         self.whole_checksum = _checksum_of_rest(bolt, self._checksums[-1])
-        """The checksum of all data, to compare restores that no etcd has run on."""
+        """The checksum of all data, for comparing restored directories on which etcd has never started."""
         self._others = Digests(
             first_revision=snapshot.compacted_revision,
             rights=self._checksum_of_rights(),
@@ -56,7 +56,7 @@ class Survey:
             obstacles.take(change)
             key, item = change.pair.key, change.item
             digest -= versions.pop(key, 0)
-            # Members differ in the deletions that a compaction keeps.
+            # Members differ in which tombstones survive a compaction.
             if not change.is_deletion:
                 version = versions[key] = crc32(item.value)
                 digest, checksum = digest + version, crc32(item.value, checksum)
@@ -76,11 +76,11 @@ class Survey:
         return crc32(ascii((users, roles)).encode())
 
     def keys_at(self, revision: int) -> int:
-        """Return the digest of the keys at a revision that the database has."""
+        """Return the key digest at `revision`, which the database must contain."""
         return self._digests[bisect_right(self._revisions, revision) - 1]
 
     def report_at(self, revision: int) -> Report:
-        """Return the database's part of a report, with the keys up to a revision that it has."""
+        """Return the database fields of a report, covering keys up to `revision`, which the database must contain."""
         report = Report(
             applied_index=self.applied_index,
             revision=revision,

@@ -1,11 +1,11 @@
-"""Makes a snapshot of etcd from one view of a state. `meteora.offline.etcd.snapshot` describes the buckets.
+"""Conversion of a state view to an etcd snapshot. `meteora.offline.etcd.snapshot` describes the buckets.
 
-etcd stores all versions of the keys by revision. The history is in that order already. The versions from before the
-history are not, so they go through a sort: each is the latest version of its key, or one that a change has replaced.
-Long values are read only when their leaf is written.
+etcd stores all key versions by revision. The history is already in that order. Versions that predate the history must
+be sorted: each is either its key's latest version, or one that a change in the history replaced. Large values are read
+only when their leaf is written.
 
-The file names no `storageVersion`, so every etcd from 3.4 on takes it. `meteora.offline.etcd.origin` has the rest of
-the state.
+The file has no `storageVersion`, so etcd 3.4 and later accept it. `meteora.offline.etcd.origin` stores the rest of the
+state.
 """
 
 import hashlib
@@ -51,11 +51,11 @@ _EMPTY_BUCKETS: Final = (b"alarm", b"cluster", b"members", b"members_removed")
 """etcd's restore fills in the members."""
 
 _ENTRY: Final = struct.Struct(">QI")
-"""A version on its way through the sort: its revision, the length of a long value, and the `KeyValue` without that."""
+"""Header of a sort entry: the revision, and the length of a large value. The `KeyValue` follows without that value."""
 
 _MIN_AUTH_REVISION: Final = 1 << 40
 _MAX_AUTH_REVISION: Final = 1 << 52
-"""Bounds for a wrong clock. No etcd counts up to the first. etcd reads a JWT's revision as a float with 53 bits."""
+"""Bounds in case the clock is wrong. etcd never counts up to the minimum, and reads a JWT's revision as a float64."""
 
 _NUMBER: Final = struct.Struct(">Q")
 _revision_key: Final = struct.Struct(">QcQ").pack
@@ -69,7 +69,7 @@ class SnapshotWriter:
         """Raises `Corruption` or `DiskFailure`."""
         revisions = decode_revisions(view.get(APPLIED_KEY))
         self._view = view if revisions and view.get(UNCONVERTED_KEY) is None else UnconvertedView(view)
-        # Keys without revisions get those that an upgrade would give them.
+        # Keys without revisions get the revision that an upgrade would assign.
         self.revisions = revisions or Revisions(FIRST_REVISION + 1, FIRST_REVISION + 1)
         self.users = Users().load(view.scan(*prefix_range(USERS_PREFIX)))
         self._header = header
@@ -78,16 +78,16 @@ class SnapshotWriter:
         compacted = self.revisions.compacted
         first = next(self._changes(compacted), None)
         self._first_recorded = compacted if first and revision_of(first.new) == compacted else compacted + 1
-        """The first revision whose changes the history has. A copy or a restore records none of the compacted one."""
+        """The first revision with changes in the history. A copy or restore records none for the compacted revision."""
         self._bolt = BoltWriter(self._buckets())
 
     @property
     def size_bytes(self) -> int:
-        """The size of the file, once a piece has had any bytes."""
+        """The file size, valid once `pieces` has yielded a non-empty chunk."""
         return self._bolt.size_bytes + DIGEST_BYTES
 
     def pieces(self) -> Generator[bytes, None, None]:
-        """Yield the file, after an empty piece for each short step of the preparation. The last piece is the hash.
+        """Yield the file in chunks, ending with the hash. Each short preparation step yields an empty chunk.
 
         Raises `Corruption`, `DiskFull` or `DiskFailure`.
         """
@@ -114,7 +114,7 @@ class SnapshotWriter:
         }
 
     def _older_entries(self) -> Iterator[list[bytes]]:
-        """Yield the versions from before the history, a few at a time."""
+        """Yield the versions that predate the history, in batches."""
         first = self._first_recorded
         latest = ((key[1:], record) for key, record in self._view.scan(*latest_range(b"", FROM_KEY)))
         replaced = ((key, old) for key, _, old in self._changes(self.revisions.compacted + 1))
@@ -134,7 +134,7 @@ class SnapshotWriter:
             last, number = revision, number + 1 if revision == last else 0
             yield _revision_key(revision, b"_", number) + mark, value
         if last < self.revisions.latest:
-            # etcdutl takes the revision from the last item, to show it and to bump it. No watch sees this deletion.
+            # etcdutl reads the revision from the last item, to display and to bump it. No watch sees this tombstone.
             yield _revision_key(self.revisions.latest, b"_", 0) + b"t", b""
 
     def _history(self) -> Iterator[tuple[int, bytes, Value]]:
@@ -150,7 +150,7 @@ class SnapshotWriter:
         return revision, b"", _WithLongValue(self._view, pair, apart_bytes) if apart_bytes else pair
 
     def _leases(self) -> Items:
-        # An etcd without checkpoints of leases would renew a lease only to its remaining time, so that is left out.
+        # Omit the remaining TTL: without lease checkpoints, etcd would renew the lease only for that duration.
         for key, record in self._view.scan(*prefix_range(LEASES)):
             lease = lease_pb2.Lease(ID=decode_lease_key(key), TTL=decode_lease(record).ttl_seconds)
             yield key[1:], lease.SerializeToString()
@@ -178,7 +178,7 @@ class _WithLongValue:
         self._value_bytes = value_bytes
 
     def __len__(self) -> int:
-        # The field's tag, its length in groups of seven bits, and its bytes.
+        # The field's tag, its varint length, and its bytes.
         return len(self._pair) + 1 + (self._value_bytes.bit_length() + 6) // 7 + self._value_bytes
 
     def __bytes__(self) -> bytes:
@@ -191,10 +191,10 @@ class _WithLongValue:
 
 
 def _auth_revision_base(header: Header) -> int:
-    """Return a number above each auth revision that an etcd had with this data: the header's time in microseconds.
+    """Return the header's time in microseconds, which exceeds any auth revision that etcd had for this data.
 
-    etcd rejects a revoked JWT only because its auth revision is lower than the store's. A state lacks etcd's auth
-    revision, and a constant would fail at the second rollback.
+    etcd rejects a revoked JWT only because its auth revision is lower than the store's. A state does not keep etcd's
+    auth revision, and a constant would fail on the second rollback.
     """
     try:
         microseconds = int(datetime.fromisoformat(header.created_at).timestamp() * 1e6)
@@ -217,7 +217,7 @@ def _entry(key: bytes, record: bytes) -> bytes:
 
 
 def _user_item(name: str, user: User) -> tuple[bytes, bytes]:
-    """Return a user as etcd stores it. etcd finds roles by bisection. It keeps an argon2 hash, and matches nothing."""
+    """Encode a user for etcd, which needs sorted roles. etcd keeps an argon2 hash, but no password matches it."""
     options = auth_pb2.UserAddOptions(no_password=not user.password_hash)
     stored = auth_pb2.User(
         name=name.encode(), password=user.password_hash.encode(), roles=sorted(user.roles), options=options
@@ -226,7 +226,7 @@ def _user_item(name: str, user: User) -> tuple[bytes, bytes]:
 
 
 def _role_item(name: str, role: Role) -> tuple[bytes, bytes]:
-    """Return a role as etcd stores it. etcd sorts the empty key last, so a range begins with the first real key."""
+    """Encode a role for etcd. etcd sorts the empty key last, so it is replaced with the lowest real key."""
     permissions = [
         auth_pb2.Permission(permType=_PERMISSION_TYPES[access], key=key or b"\x00", range_end=range_end)
         for access, key, range_end in sorted(role.permissions, key=lambda each: each.key)
