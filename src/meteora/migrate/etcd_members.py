@@ -87,6 +87,12 @@ async def _save(calls: AsyncCalls, file: BinaryIO, *, may_retry: bool = True) ->
     if may_retry and calls.login.is_needed(part) and not file.tell():
         return await _save(calls, file, may_retry=False)
     cause = part.reason if part else "no answer"
-    raise RequestError(
-        f"can't get a snapshot from {endpoint}: {cause}. With authentication enabled, --user needs the role root"
-    )
+    hint = ". With authentication enabled, --user needs the role root" if part and _is_auth_failure(part) else ""
+    raise RequestError(f"can't get a snapshot from {endpoint}: {cause}{hint}")
+
+
+def _is_auth_failure(failure: Failure) -> bool:
+    """Return whether authentication or a permission check failed."""
+    # The client does not classify a bare gRPC status, or a raw error from etcd's auth package (status UNKNOWN).
+    unclassified = ("permission denied", "unauthenticated", "unknown: auth: ")
+    return failure.error in (PermissionDenied, Unauthenticated) or failure.reason.startswith(unclassified)
