@@ -90,7 +90,7 @@ class Child:
         file = config_file(context)
         if self._order.is_temporary and file is not None and "data_directory" in file.values:
             raise ConfigurationError(
-                f"{file.path} names a data directory, but this node is temporary and would lose its data: give the "
+                f"{file.path} sets a data directory, but this node is temporary and would lose its data: pass the "
                 "directory as the first argument of Node"
             )
         return replace(config, peer_routes=tuple(self._order.peer_routes.items()))

@@ -23,7 +23,7 @@ _ADDRESSES: Final = {"address", "advertise-address", "advertise-client-urls", "a
 
 def settings_of(arguments: Mapping[str, Any], *, is_temporary: bool) -> dict[str, str]:
     """Return the text of each setting by the long name of its option. Raise `ConfigurationError`."""
-    reject_ignored(arguments, ["data_directory"], "only the first argument of Node names a directory")
+    reject_ignored(arguments, ["data_directory"], "only the first argument of Node sets the data directory")
     texts: dict[str, str] = {}
     for name, value in _given(arguments).items():
         if _key(name) in texts:

@@ -35,7 +35,7 @@ class Claim:
     ) -> None:
         """Start nothing. Without `data_directory`, the node is temporary."""
         if data_directory == "":
-            raise ConfigurationError("data_directory is empty: name a directory, or none for a temporary node")
+            raise ConfigurationError("data_directory is empty: pass a directory, or None for a temporary node")
         if getattr(sys, "frozen", False):
             # Its executable would run the program again, which would start another, without end.
             raise StartupError("a frozen program has no Python to run a node: run `meteora start`, and use a Client")
@@ -68,8 +68,8 @@ class Claim:
                 different = differences(self._order.settings, found.settings)
                 if is_shared and different:
                     raise ConfigurationError(
-                        f"other processes use the node in {directory.data_directory} with other settings "
-                        f"({'; '.join(different)}): give all the same, or stop those processes first"
+                        f"other processes use the node in {directory.data_directory} with different settings "
+                        f"({'; '.join(different)}): use the same settings, or stop those processes first"
                     )
                 if is_shared and found.is_removed:
                     found.check()  # A new worker must not make the node join again.
@@ -135,10 +135,12 @@ class Claim:
     def _check_directory(self) -> None:
         lock = self._lock
         if lock is not None and _identity_of(lock) != self._identity:
-            raise DataDirectoryError("this process has closed the descriptor that keeps its node: make a new Node")
+            raise DataDirectoryError(
+                "this process closed the file descriptor that keeps its node running: create a new Node"
+            )
         if lock is not None and not self.directory.has_file("users", lock):
             path = self.directory.data_directory
-            raise DataDirectoryError(f"data directory {path} was removed or moved, so its node has ended")
+            raise DataDirectoryError(f"data directory {path} was removed or moved, so its node has exited")
 
     def _config_changed_at(self) -> int:
         with suppress(KeyError, OSError):  # The node itself reports a file that can't be read.
@@ -174,7 +176,7 @@ class Claim:
         answer.check()
         if not answer.pid:
             status, lines = child.process.returncode, " | ".join(child.output.splitlines()[-_SHOWN_LINES:])
-            message = f"the node ended with status {status} while it started; {directory.log} ends with: {lines}"
+            message = f"the node exited with status {status} during startup; {directory.log} ends with: {lines}"
             if status > 0:
                 directory.write(order, error=message)
             raise StartupError(message)
@@ -187,7 +189,7 @@ class Claim:
             raise StartupError(f"{error}; see {self.directory.log}") from error
         except OSError as error:
             path = self.directory.data_directory
-            raise DataDirectoryError(f"no node can be started in data directory {path}: {error}") from error
+            raise DataDirectoryError(f"can't start a node in data directory {path}: {error}") from error
 
 
 def _identity_of(descriptor: int) -> tuple[int, int, int] | None:
@@ -207,8 +209,8 @@ def _python() -> str:
     found = shutil.which(name, path=os.pathsep.join(folders))
     if found is None:
         raise StartupError(
-            f"{sys.executable!r} is no Python, and {name} is not in {' or '.join(folders)}: set sys.executable to the "
-            "Python that has Meteora installed"
+            f"{sys.executable!r} is not a Python interpreter, and {name} is not in {' or '.join(folders)}: set "
+            "sys.executable to the Python that has Meteora installed"
         )
     return found
 

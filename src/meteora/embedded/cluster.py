@@ -98,7 +98,7 @@ class Cluster:
     def __init__(self, size: int = 3, **settings: Any) -> None:
         """Start the nodes, and wait until all vote."""
         if size < 1:
-            raise ConfigurationError(f"size is {size}: a cluster has at least one node")
+            raise ConfigurationError(f"size is {size}: a cluster needs at least one node")
         self.members: list[Member] = []
         """The nodes, by ascending id."""
         self._clients = Clients(timeout_seconds=TIMEOUT_SECONDS)
@@ -124,7 +124,7 @@ class Cluster:
                 self.members.append(Member(node_id, f"{LOOPBACK}:{kv_port}", claim, self._links, self._isolated))
             with ThreadPoolExecutor(size) as threads:
                 list(threads.map(Claim.take, self._claims))
-            wait_until(self._all_vote, "all nodes vote", 2 * TIMEOUT_SECONDS)
+            wait_until(self._all_vote, "all nodes are voters", 2 * TIMEOUT_SECONDS)
             parts.callback(self._clients.close)
             self._parts = parts.pop_all()
 
@@ -160,7 +160,7 @@ class Cluster:
             found[:] = [member for member, view in views.items() if view and view.is_leader]
             return bool(found) and len(terms) == 1
 
-        wait_until(one_leads, "an available node leads", TIMEOUT_SECONDS)
+        wait_until(one_leads, "an available node is the leader", TIMEOUT_SECONDS)
         return found[0]
 
     def followers(self) -> list[Member]:

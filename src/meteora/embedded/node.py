@@ -45,7 +45,9 @@ class Node:
         self, data_directory: str | os.PathLike[str] | None = None, *, linger_seconds: float = 5.0, **settings: Any
     ) -> None:
         if not 0 <= linger_seconds < math.inf:
-            raise ConfigurationError(f"linger_seconds is {linger_seconds!r}: expected a number of seconds from 0")
+            raise ConfigurationError(
+                f"linger_seconds is {linger_seconds!r}: expected a finite, non-negative number of seconds"
+            )
         self._claim = Claim(data_directory, settings, linger_seconds=linger_seconds)
         self._clients = Clients()
         self._owner = os.getpid()
@@ -124,7 +126,7 @@ class Node:
         """Raise the `MeteoraError` with which the node has ended, such as `JoinRefused`. No restart follows one."""
         self._startup().result()
         if self._closing.is_set():
-            raise RuntimeError("this Node is closed: make a new one")
+            raise RuntimeError("this Node is closed: create a new one")
         self._claim.check()
 
     def close(self) -> None:
@@ -141,7 +143,7 @@ class Node:
     def _startup(self) -> Future[Record]:
         """Return the future of the start. Raise in a forked child, if no thread would complete it."""
         if os.getpid() != self._owner and not self._started.done():
-            raise RuntimeError("this Node was still starting in the process that forked this one: make a new one")
+            raise RuntimeError("this Node was still starting when the process forked: create a new one")
         return self._started
 
     def _run(self) -> None:

@@ -137,6 +137,6 @@ def wait_until(condition: Callable[[], object], what: str, timeout_seconds: floa
     began_at = monotonic()
     while not condition():
         if monotonic() - began_at > timeout_seconds:
-            raise TimeoutError(f"not within {timeout_seconds:g} s: {what}")
+            raise TimeoutError(f"timed out after {timeout_seconds:g} s waiting until {what}")
         time.sleep(POLL_SECONDS)
     return monotonic() - began_at

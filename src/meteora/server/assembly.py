@@ -221,7 +221,7 @@ class Server:
         serve_web(
             member, ports, parts, metrics=metrics, probes=probes, transport=self._transport, dialler=self._dialler
         )
-        self._tasks.run_vital("report the health", services.health.run)
+        self._tasks.run_vital("report health", services.health.run)
 
     def _metrics(self, administration: Administration) -> NodeMetrics:
         ports, peers, of_etcd = self.ports, self._services.peers, None
@@ -248,7 +248,7 @@ class Server:
         cluster = f"{self.member.cluster.cluster_id:016x}"
         _log.info("serving", kv=config.kv_address, raft=config.raft_address, **metrics, cluster=cluster)
         self._tasks.run("warn of open ports", partial(warn_of_open_ports, config, node))
-        self._tasks.run_vital("report the readiness", self._report_ready)
+        self._tasks.run_vital("report readiness", self._report_ready)
         if config.log_format == "text" and os.isatty(STANDARD_ERROR):
             self._tasks.run("greet", partial(greet, config, node, lambda: self._stored.level, self.ports.kv.ports))
         self._on_started()

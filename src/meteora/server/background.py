@@ -46,7 +46,7 @@ class BackgroundTasks:
         except MeteoraError as error:
             self._fail(error)
         except Exception as error:  # noqa: BLE001  the node stops after any error
-            _log.exception("a task failed: the node stops", task=name)
+            _log.exception("task failed, stopping the node", task=name)
             failure = InternalError(f"the task '{name}' failed: {error!r}. The data is kept; please report this")
             failure.__cause__ = error
             self._fail(failure)
@@ -63,7 +63,7 @@ async def _restart_on_error(name: str, work: Work) -> None:
             await work()
         except Exception as error:  # noqa: BLE001  the node goes on after any error
             log = _log.error if isinstance(error, MeteoraError | OSError) else _log.exception
-            log("a task failed, and starts again", task=name, cause=error, after_seconds=pause_seconds)
+            log("task failed, restarting it", task=name, cause=error, after_seconds=pause_seconds)
         else:
             return
         await asyncio.sleep(pause_seconds)

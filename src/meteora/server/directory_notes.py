@@ -54,7 +54,7 @@ class PromiseNotes:
         try:
             await self._note(node)
         except OSError as error:
-            _log.warning("the peers' promises can't be noted", cause=error)
+            _log.warning("failed to persist the peers' acknowledgements", cause=error)
 
     async def _note(self, node: Node) -> None:
         if (known := node.promises.by_instance()) != self.noted:
@@ -75,7 +75,7 @@ def note_failure(directory: DataDirectory, failed: "asyncio.Future[None]") -> No
         elif isinstance(failure, ClaimedByOtherCluster | DirectoryDamaged):
             directory.mark_claimed(str(failure))
     except DataDirectoryError as error:
-        _log.error("the failure can't be noted: don't start this node again", cause=error)
+        _log.error("failed to record the failure on disk: don't restart this node", cause=error)
 
 
 def note_removal(node: Node, directory: DataDirectory) -> Removal | None:
@@ -88,5 +88,5 @@ def note_removal(node: Node, directory: DataDirectory) -> Removal | None:
         if node_id != node.node_id and member.raft_address
     ]
     directory.mark_removed(peers)
-    _log.info("this node is no longer a member; to join anew, start it with -p", members=", ".join(peers))
+    _log.info("this node is no longer a member; to rejoin, start it with -p", members=", ".join(peers))
     return node.removed.result()

@@ -36,7 +36,7 @@ def check_directory(disk: NodeDisk) -> DirectoryMoved | None:
         lock.ensure_in_place()
     except DirectoryMoved as error:
         if not lock.is_pinned:
-            _log.error("the node stops at once", cause=error)
+            _log.error("exiting immediately", cause=error)
             os._exit(1)
         return error
     return None

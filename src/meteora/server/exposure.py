@@ -17,8 +17,8 @@ async def warn_of_open_ports(config: NodeConfig, node: Node) -> None:
     """Log each port that asks other hosts for neither a certificate nor a login."""
     if at := _open(config.peer_listeners, has_ca=config.peer_trusted_ca_file is not None):
         _log.warning(
-            "anybody who reaches the Raft port can act as a member: give --peer-trusted-ca-file, close the port to "
-            "others, or listen on 127.0.0.1",
+            "anyone who can reach the Raft port can act as a member: set --peer-trusted-ca-file, firewall the port, "
+            "or listen on 127.0.0.1",
             at=at,
         )
     try:
@@ -29,8 +29,8 @@ async def warn_of_open_ports(config: NodeConfig, node: Node) -> None:
     with_keys = (*config.client_listeners, *(() if config.no_http_api else config.http_listeners))
     if not node.users.is_enabled and (at := _open(with_keys, has_ca=config.trusted_ca_file is not None)):
         _log.warning(
-            "anybody who reaches this node can read and change all keys: enable auth, give --trusted-ca-file, or "
-            "listen on 127.0.0.1",
+            "anyone who can reach this node can read and change all keys: enable authentication, set "
+            "--trusted-ca-file, or listen on 127.0.0.1",
             at=at,
         )
 

@@ -27,7 +27,7 @@ async def while_it_leads(node: Node, call: Awaitable[_T]) -> _T:
     try:
         while not asking.done():
             if (node.leader_id, node.term) != asked_of:
-                raise NotApplied("the leader has not answered, and leads no more: try again")
+                raise NotApplied("the leader changed before it responded: try again")
             await asyncio.wait([asking], timeout=LOOK_SECONDS)
         return asking.result()
     finally:
@@ -69,7 +69,7 @@ class LeaderLine:
         except grpc.aio.AioRpcError as failure:
             # The connection may be the reason.
             await self.close()
-            raise error_of(failure, f"the leader at {address} answered") from failure
+            raise error_of(failure, f"request to the leader at {address} failed") from failure
 
     async def close(self) -> None:
         """End the connection."""

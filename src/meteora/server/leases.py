@@ -114,7 +114,7 @@ class LeaseRequests:
             raise _stopping()
         count = self._waiting.count + self._later + 1
         if count > MAX_WAITING and not self._held.admit(request.client, 1, MAX_WAITING, count):
-            raise Overloaded(f"{MAX_WAITING} requests about leases are pending already: try again later")
+            raise Overloaded(f"{MAX_WAITING} lease requests are already pending: try again later")
         if is_routine and self._may_gather(request.leases[0]):
             self._gather(request)
         else:
@@ -182,7 +182,9 @@ class LeaseRequests:
             elif not each.answer.done():
                 each.answer.set_result(seconds)
         if undecided:
-            self._try_again(undecided, NotApplied("whether the lease has ended was not decided in time: try again"))
+            self._try_again(
+                undecided, NotApplied("the leader could not determine in time whether the lease has expired: try again")
+            )
 
     async def _answers(self, asked: list[_Waiting]) -> list[tuple[_Waiting, int | list[int]]]:
         """Return each request with its answer, or with `UNDECIDED`. Raises `RequestError`."""
@@ -205,7 +207,7 @@ class LeaseRequests:
                 renewed, outdated = checked, outdated + unchecked
         ttls, remaining = reply.ttl_seconds[:], reply.remaining_seconds[:]
         if (len(ttls), len(remaining)) != (len(renewed), len(request.asked)):
-            raise NotApplied("the leader has not answered for all leases")
+            raise NotApplied("the leader's response does not cover all requested leases")
         answers: list[tuple[_Waiting, int | list[int]]] = [(each, USERS_CHANGED) for each in outdated]
         answers += zip(renewed, ttls, strict=True)
         first = 0

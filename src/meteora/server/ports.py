@@ -149,8 +149,7 @@ def _kv_bounds(config: NodeConfig) -> Bounds:
     connections = file_handles.connections_within(handles, config.max_connections)
     if connections < config.max_connections:
         _log.warning(
-            "fewer connections are taken than --max-connections says: this process may not open more files "
-            "(ulimit -n, LimitNOFILE=)",
+            "the open file limit allows fewer connections than --max-connections: raise it (ulimit -n, LimitNOFILE=)",
             max_connections=config.max_connections,
             taken=connections,
             files=handles,

@@ -52,8 +52,8 @@ def open_tls(config: NodeConfig, data_directory: Path) -> NodeTls:
     certificates = Certificates(raft, checks_address=not names, restrictions=restrictions)
     if not names and incoming is not None and _have_one_authority(incoming.certificates, certificates):
         _log.warning(
-            "whoever has the certificate of a client can be a peer, because one CA has signed both: give "
-            "--peer-allowed-names, or a CA of their own to peers"
+            "any client certificate is also accepted as a peer certificate, because both ports trust the same CA: "
+            "set --peer-allowed-names, or use a separate CA for peers"
         )
     check = config.peer_host_check
     return NodeTls(
@@ -87,7 +87,7 @@ def _kv_files(config: NodeConfig, data_directory: Path) -> TlsFiles | None:
         return None
     make = partial(_self_signed, config, data_directory, "kv")
     cert, key = make()
-    _log.info("clients need the certificate that this node has made: --cacert", cert=cert)
+    _log.info("using a self-signed certificate: clients need it for --cacert", cert=cert)
     return TlsFiles(cert, key, config.trusted_ca_file, "--", make)
 
 
@@ -96,7 +96,10 @@ def _raft_files(config: NodeConfig, data_directory: Path) -> TlsFiles | None:
         return TlsFiles(config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file, "--peer-")
     if not config.peer_auto_tls:
         return None
-    _log.warning("--peer-auto-tls encrypts, but whoever reaches the Raft port can be a peer: only for a first try")
+    _log.warning(
+        "--peer-auto-tls encrypts traffic, but anyone who can reach the Raft port can act as a peer: use it only for "
+        "testing"
+    )
     make = partial(_self_signed, config, data_directory, "raft")
     return TlsFiles(*make(), None, "--peer-", make)
 

@@ -50,7 +50,9 @@ class Admission:
         """
         has_instance = request.replaces if request.is_trial else request.instance_id
         if not ((request.node_id or request.name) and has_instance and request.address.raft_address):
-            raise InvalidRequest("who joins has a node_id and an instance_id that are not 0, and a raft_address")
+            raise InvalidRequest(
+                "a join request requires a non-zero node_id or a name, a non-zero instance_id, and a raft_address"
+            )
         ensure_address(request.address)
         _ensure_name_and_urls(request)
         remaining = await self._forwarder.wait_for_leader(asked.deadline)
@@ -80,9 +82,9 @@ class Admission:
         self._ensure_new_enough(Release(request.level, request.version))
         if self._needs_proof:
             raise ChangeRefused(
-                f"auth is enabled, and without mutual TLS between peers nothing proves that this is node {former}. To "
-                f"replace it, run as root: meteora leave -i {former}; meteora add-member -i {former} {address}; then "
-                f"start it with an empty directory{role_advice(self._node, former)}"
+                "authentication is enabled, and without mutual TLS between peers nothing proves that this is node "
+                f"{former}. To replace it, run as root: meteora leave -i {former}; meteora add-member -i {former} "
+                f"{address}; then start it with an empty directory{role_advice(self._node, former)}"
             )
         if address != self._node.members.by_id[former].raft_address:
             ensure_vacant(self._node, address)
@@ -143,22 +145,22 @@ class Admission:
         for node_id, member in self._node.members.by_id.items():
             if name and member.name == name and not self._node.leadership.hears(node_id):
                 raise NotApplied(
-                    f"{name} is the name of node {node_id} at {member.raft_address}, which is silent; if it is lost "
-                    f"for good, remove that member first: meteora leave -i {node_id}"
+                    f"{name} is the name of node {node_id} at {member.raft_address}, which is not responding; if it "
+                    f"is permanently lost, remove that member first: meteora leave -i {node_id}"
                 )
 
     def _ensure_needs_no_announcement(self, node_id: int, raft_address: str, *, is_wished: bool) -> None:
         """Raise `ChangeRefused` if a newcomer must be announced: by its own wish, or as nothing proves who it is."""
         if is_wished:
             raise ChangeRefused(
-                f"no member was added at {raft_address}: add this node by etcdctl member add, with "
-                "that address in --peer-urls, and start it again"
+                f"no member was added at {raft_address}: add this node with etcdctl member add, using that address in "
+                "--peer-urls, and start it again"
             )
         if self._needs_proof:
             raise ChangeRefused(
-                f"users are enabled, so root has to add node {node_id} before it joins: "
-                f"meteora add-member -i {node_id} RAFT_ADDRESS; or, if it runs as meteora etcd: "
-                "etcdctl --user root member add NAME --peer-urls URL"
+                f"authentication is enabled, so root has to add node {node_id} before it joins: meteora add-member -i "
+                f"{node_id} RAFT_ADDRESS; or, if it runs as meteora etcd: etcdctl --user root member add NAME "
+                "--peer-urls URL"
             )
 
     @property
@@ -172,14 +174,14 @@ class Admission:
         if (node_id, instance_id) in members.removed:
             # Let in again, it would be taken for the removed one, and told so.
             raise ChangeRefused(
-                f"node {node_id} was removed from the cluster; to join it anew, start it with -p and an empty directory"
+                f"node {node_id} was removed from the cluster; to rejoin, start it with -p and an empty directory"
             )
         known = members.by_id.get(node_id)
         if known is not None and known.instance_id not in (0, instance_id):
             raise ChangeRefused(
                 f"node id {node_id} belongs to the member at {known.raft_address}. If this is that member, start it "
-                "with its own data directory (-d); if not, choose another id (-i). Only if the member's data is lost "
-                f"for good, remove it first: meteora leave -i {node_id}; or start it at that address with "
+                "with its own data directory (-d); if not, choose another id (-i). Only if the member's data is "
+                f"permanently lost, remove it first: meteora leave -i {node_id}; or start it at that address with "
                 f"--auto-replace{role_advice(self._node, node_id)}"
             )
         return known

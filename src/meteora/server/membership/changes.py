@@ -44,9 +44,9 @@ class Changes:
         `PermissionDenied` if the caller may not make it, `NotApplied`, or `OutcomeUnknown`.
         """
         if request.node_id == 0:
-            raise InvalidRequest("node_id is missing: 0 is no node's id")
+            raise InvalidRequest("node_id is missing: 0 is not a valid node id")
         if request.change_type not in raft_pb2.ConfChangeType.values():
-            raise InvalidRequest(f"change_type {request.change_type} is none that this release knows")
+            raise InvalidRequest(f"change_type {request.change_type} is unknown to this release")
         if request.change_type != raft_pb2.RemoveNode:
             ensure_address(_address_in(request.context))
         return await self._make(request, asked)
@@ -73,7 +73,9 @@ class Changes:
         request = self._own_removal(force=request.force)
         await self._hand_over(asked.deadline)
         if self._node.leads:
-            raise NotApplied(f"node {self._node.node_id} leads, and no other could take over; nothing was changed")
+            raise NotApplied(
+                f"node {self._node.node_id} is the leader, and no other member could take over; nothing was changed"
+            )
         remaining = await self._forwarder.wait_for_leader(asked.deadline)
         return await self._forwarder.change(request, remaining, asked, was_leader=True)
 
@@ -121,7 +123,7 @@ class Changes:
         if known is None or request.instance_id not in (0, known.instance_id):
             return None
         if members.configuration.voters == {node_id}:
-            raise ChangeRefused(f"node {node_id} is the last voter: without it there is no cluster; just stop it")
+            raise ChangeRefused(f"node {node_id} is the last voter and can't be removed: stop it instead")
         return ConfChange((Change(ChangeKind.REMOVE, node_id),))
 
     async def leave(self, timeout_seconds: float) -> bool:

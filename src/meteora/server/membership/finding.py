@@ -123,9 +123,9 @@ class PeerSearch:
                 "this node has its own cluster: to join another one, give it an empty data directory; but if it was "
                 "recovered or restored, keep its data, and stop the old member"
                 if self._is_alone()
-                else "another cluster answers at a member's address: if that cluster was recovered or restored to "
-                "replace this one, this node is out of date: stop it, and let it join with an empty directory; only if "
-                "that member has lost its data instead, remove it by 'meteora leave' and let it join anew",
+                else "another cluster responds at a member's address: if that cluster was recovered or restored to "
+                "replace this one, this node is out of date: stop it, and let it join with an empty directory; "
+                "only if that member has lost its data instead, remove it with 'meteora leave' and let it rejoin",
                 place,
                 address=place,
                 cluster=f"{reply.cluster_id:016x}",

@@ -78,33 +78,33 @@ class Newcomer(PeerServiceServicer):
         if list(request.initial_cluster) != self._initial_cluster:
             await context.abort(
                 grpc.StatusCode.FAILED_PRECONDITION,
-                f"its --initial-cluster is {','.join(self._initial_cluster)}: all must have the same",
+                f"its --initial-cluster is {','.join(self._initial_cluster)}: all nodes must have the same list",
             )
         if self._former is not None:
             await context.abort(
                 grpc.StatusCode.FAILED_PRECONDITION,
-                f"it was removed from cluster {self._former.cluster_id:016x}, where it is to be let in again first; if "
-                "that is gone for good, start it with an empty directory",
+                f"it was removed from cluster {self._former.cluster_id:016x}, and must rejoin that cluster first; if "
+                "the cluster is permanently lost, start the node with an empty directory",
             )
         if self._etcd_trace:
             await context.abort(
                 grpc.StatusCode.FAILED_PRECONDITION,
-                f"it has a trace of earlier data in {self._etcd_trace}, and joins only a restored member: start that "
-                "one; if there is none, give each node its member/ back, or stop one node, leave only .member in its "
-                "directory, and run meteora restore there; for an empty cluster, move the directory with that trace "
-                "out of each data directory, and restart the nodes",
+                f"it has a trace of earlier data in {self._etcd_trace}, and can only join a restored member: start "
+                "that member; if there is none, put member/ back on each node, or stop one node, leave only .member "
+                "in its directory, and run meteora restore there; for an empty cluster, move the directory with that "
+                "trace out of each data directory, and restart the nodes",
             )
         if self._old_data:
             await context.abort(
                 grpc.StatusCode.FAILED_PRECONDITION,
-                f"it has old data in {self._old_data}, and joins only a member: finish the restore or recovery; for an "
-                "empty cluster, move .before-* away on each node, and restart it",
+                f"it has old data in {self._old_data}, and can only join an existing cluster: finish the restore or "
+                "recovery; for an empty cluster, move .before-* away on each node, and restart it",
             )
         return peer_pb2.MeetReply(instance_id=self._instance_id)
 
     async def _refuse(self, request: Any, context: grpc.aio.ServicerContext[Any, Any]) -> Any:  # noqa: ARG002  whatever
         """Let the caller try again later."""
-        await context.abort(grpc.StatusCode.UNAVAILABLE, "that node is in no cluster itself yet")
+        await context.abort(grpc.StatusCode.UNAVAILABLE, "that node is not yet a member of a cluster")
 
     Join = _refuse
     Leases = _refuse
@@ -126,7 +126,7 @@ async def meet(
     troubles = {address: Troubles(_log, address) for address in asked}
     all_of_them = Troubles(_log, ",".join(others))
     request = peer_pb2.MeetReq(initial_cluster=initial_cluster)
-    _log.info("asking who is in a cluster", peers=",".join(others), own_address=own_address)
+    _log.info("probing peers for an existing cluster", peers=",".join(others), own_address=own_address)
     while True:
         answers = await asyncio.gather(*(_ask(dialler, each, request, troubles[each].tell) for each in asked))
         replies = {address: reply for address, reply in zip(asked, answers, strict=True) if reply is not None}
@@ -163,7 +163,7 @@ def why_unexpected(config: NodeConfig, member: peer_pb2.MeetReply) -> str | None
     if own is None or not member.HasField("bootstrap"):
         return None
     if member.bootstrap.token != own.token:
-        return "has another --initial-cluster-token"
+        return "has a different --initial-cluster-token"
     if config.raft_address not in member.bootstrap.initial_cluster:
         return "lacks this node in its --initial-cluster"
     return None
@@ -185,19 +185,22 @@ def _why_not_found(
     `instances`: those who answered, by the addresses where they did.
     """
     if former is not None:
-        return f"this node was removed from cluster {former.cluster_id:016x}, and founds no other one"
+        return f"this node was removed from cluster {former.cluster_id:016x}, and will not bootstrap a new one"
     found = {**instances, own_address: instance_id}
     if silent := [address for address in initial_cluster if address not in found]:
-        return f"the first start needs an answer from all nodes of --initial-cluster; missing: {', '.join(silent)}"
+        return f"bootstrap requires a response from all nodes in --initial-cluster; missing: {', '.join(silent)}"
     if instances.get(own_address, instance_id) != instance_id:
-        return f"{own_address}, its own address, leads to another node: see --advertise-address"
+        return f"this node's own address {own_address} points to another node: see --advertise-address"
     namesakes = [address for address, instance in found.items() if instance == instance_id]
     if own_address not in initial_cluster and len(namesakes) > 1:
-        return f"{namesakes[0]} is this node, which calls itself {own_address}: see --advertise-address"
+        return f"{namesakes[0]} is this node, but it advertises {own_address}: see --advertise-address"
     if own_address != initial_cluster[0]:
-        return f"nobody is in a cluster yet; {initial_cluster[0]}, the first of --initial-cluster, is to found it"
+        return (
+            f"no cluster exists yet; waiting for {initial_cluster[0]}, the first node in --initial-cluster, to "
+            "bootstrap it"
+        )
     if len(set(found.values())) < len(found):
-        return "several addresses of --initial-cluster lead to one node"
+        return "several addresses in --initial-cluster point to the same node"
     return None
 
 

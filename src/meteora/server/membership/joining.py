@@ -73,7 +73,7 @@ class Troubles:
             return
         self._cause = cause
         self._told_again_at = now + (TOLD_AGAIN_SOON_SECONDS if is_new else TOLD_AGAIN_SECONDS)
-        self._log.warning("can't join yet, trying on", peer=self._peer, cause=cause)
+        self._log.warning("can't join yet, retrying", peer=self._peer, cause=cause)
 
 
 async def join(dialler: Dialler, peers: Sequence[str], request: peer_pb2.JoinReq) -> peer_pb2.JoinReply:
@@ -86,13 +86,14 @@ async def join(dialler: Dialler, peers: Sequence[str], request: peer_pb2.JoinReq
         except grpc.aio.AioRpcError as failure:
             if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
                 raise JoinRefused(
-                    f"the server at {peer} admits no nodes: give the Raft address of a member, not its KV address"
+                    f"the server at {peer} does not accept join requests: use the Raft address of a member, not its "
+                    "KV address"
                 ) from None
             if failure.code() in _REFUSALS:
-                raise JoinRefused(f"the cluster at {peer} refuses this node: {failure.details()}") from None
+                raise JoinRefused(f"the cluster at {peer} refused this node: {failure.details()}") from None
             troubles[peer].tell(cause_of(failure, ATTEMPT_SECONDS))
         await asyncio.sleep(PAUSE_SECONDS)
-    raise JoinRefused("nobody is known who could let this node in")
+    raise JoinRefused("no peers are configured to join through")
 
 
 async def ask_until_heard(dialler: Dialler, node: Node, peers: Sequence[str], request: peer_pb2.JoinReq) -> bool:
@@ -105,12 +106,15 @@ async def ask_until_heard(dialler: Dialler, node: Node, peers: Sequence[str], re
         await asyncio.sleep(ASK_AGAIN_SECONDS)
         if node.members.by_id:
             return True
-        cause = f"it was let in, but nobody has spoken to it at {request.address.raft_address}: see --advertise-address"
+        cause = (
+            f"this node was admitted, but no member has contacted it at {request.address.raft_address}: see "
+            "--advertise-address"
+        )
         try:
             await _ask(dialler, peer, request)
         except grpc.aio.AioRpcError as failure:
             if failure.code() in _REFUSALS:
-                _log.warning("the cluster lets this node in no more", peer=peer, cause=failure.details())
+                _log.warning("cluster no longer accepts this node", peer=peer, cause=failure.details())
                 return False
             cause = cause_of(failure, ATTEMPT_SECONDS)
         # One whose leader is known waits for a snapshot.
@@ -229,9 +233,9 @@ async def announce(
                 break
             await asyncio.sleep(PAUSE_SECONDS)
     except (ChangeRefused, InvalidRequest) as refusal:
-        _log.error("the cluster refuses the new address of this node", raft_address=address, cause=str(refusal))
+        _log.error("cluster refused this node's new address", raft_address=address, cause=str(refusal))
     else:
-        _log.info("told the cluster the new address of this node", raft_address=address)
+        _log.info("updated this node's address in the cluster", raft_address=address)
 
 
 async def _tell_leader(own_cluster: Cluster, request: peer_pb2.JoinReq) -> bool:

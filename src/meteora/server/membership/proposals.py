@@ -59,7 +59,7 @@ async def decide_change(
         if change is None or not silent:
             return change
         if is_forced:
-            _log.warning("a change is forced that leaves no majority", silent=", ".join(map(str, sorted(silent))))
+            _log.warning("forcing a membership change despite quorum loss", silent=", ".join(map(str, sorted(silent))))
             return change
         if loop.time() >= patience_ends_at:
             raise _quorum_error(node, change, silent)
@@ -71,7 +71,7 @@ def _quorum_error(node: Node, change: ConfChange, silent: frozenset[int]) -> Cha
     left = node.members.configuration.after(change).voters
     names = ", ".join(f"node {node_id} at {by_id[node_id].raft_address}" for node_id in sorted(silent))
     return ChangeRefused(
-        f"of the voters that would be left ({', '.join(map(str, sorted(left)))}) too many are silent to be a "
-        f"majority: {names}; start what is silent, or, if it is lost for good, remove that first: "
-        f"meteora leave -i {min(silent)}; or force the change"
+        f"the remaining voters ({', '.join(map(str, sorted(left)))}) would have no quorum, because these are not "
+        f"responding: {names}; start them or, if they are permanently lost, remove them first: meteora leave -i "
+        f"{min(silent)}; or force the change"
     )

@@ -54,13 +54,13 @@ def ensure_vacant(node: Node, raft_address: str, *, is_swapping: bool = False) -
         remedy = f"remove that member first: meteora leave -i {node_id}"
         if member.instance_id and is_swapping:
             raise ChangeRefused(
-                f"its data of etcd is an old copy: node {node_id} at {raft_address} was swapped already. Start the "
+                f"its etcd data is an old copy: node {node_id} at {raft_address} was already migrated. Start the "
                 "member with its latest directory. If that is lost, set METEORA_AUTO_REPLACE=true; or run etcdctl "
                 f"member remove {node_id:x} and etcdctl member add, and start it again{role_advice(node, node_id)}"
             )
         if member.instance_id:
             # It may have moved, and be about to say so: the newcomer asks again.
-            raise NotApplied(f"{raft_address} is the address of node {node_id}; if it is lost for good, {remedy}")
+            raise NotApplied(f"{raft_address} is the address of node {node_id}; if it is permanently lost, {remedy}")
         raise ChangeRefused(
             f"node {node_id} was announced at {raft_address}: start the node there with -i {node_id}, or {remedy}"
         )
@@ -71,6 +71,6 @@ def role_advice(node: Node, node_id: int) -> str:
     if not node.members.is_replica(node_id):
         return ""
     return (
-        ". The member is a read replica: after a removal, give --learner to the node, or to etcdctl member add, or "
-        "it will vote"
+        ". The member is a read replica: after a removal, pass --learner to the node or to etcdctl member add, or it "
+        "will become a voter"
     )

@@ -35,8 +35,8 @@ def former_self(node: Node, request: peer_pb2.JoinReq) -> int:
                 return node_id
     if request.is_trial:
         raise ChangeRefused(
-            "its directory is of no member: it was removed or replaced, or belongs to another cluster. To join as a "
-            "new node, start it with an empty directory"
+            "its directory does not belong to any member: it was removed or replaced, or belongs to another cluster. "
+            "To join as a new node, start it with an empty directory"
         )
     return 0
 
@@ -53,9 +53,9 @@ def ensure_replaceable(node: Node, former: int) -> None:
     # The leader stops hearing a member at least one election timeout after its last answer.
     if node.leadership.silent_ticks(former) < (SILENT_TIMEOUTS - 1) * settings.election_ticks:
         raise NotApplied(
-            f"node {former} at {members.by_id[former].raft_address} was active lately: the leader replaces it after "
-            f"{SILENT_TIMEOUTS * settings.election_seconds:g} s of silence"
+            f"node {former} at {members.by_id[former].raft_address} was recently active: the leader replaces it after "
+            f"{SILENT_TIMEOUTS * settings.election_seconds:g} s of inactivity"
         )
     active = {each for each in members.by_id if node.leadership.hears(each)}
     if not members.configuration.has_majority(active):
-        raise NotApplied(f"node {former} can't be replaced: the other voters that answer are no majority")
+        raise NotApplied(f"node {former} can't be replaced: the other active voters do not form a quorum")

@@ -34,7 +34,7 @@ async def leave_or_transfer(node: Node, cluster: Cluster, *, leaves: bool) -> No
 async def transfer(node: Node) -> None:
     """Hand leadership over, if this node leads and another one could."""
     if node.leads and not _is_last(node):
-        _log.info("handing leadership over", gives_up_after_seconds=HAND_OVER_SECONDS)
+        _log.info("transferring leadership", gives_up_after_seconds=HAND_OVER_SECONDS)
         if not await node.leadership.hand_over(HAND_OVER_SECONDS):
             _log.warning("stopping as the leader: no other member could take over")
 
@@ -46,10 +46,13 @@ async def _leave(node: Node, cluster: Cluster) -> None:
         # The others have removed it, whether or not word of that has come back.
         node.removal.note()
     elif _is_last(node):
-        _log.info("not leaving: this is the only member, and so it keeps the data; to go on, start it first")
+        _log.info(
+            "not leaving: this is the only voter, so it keeps the data; start it first when you restart the cluster"
+        )
     elif not node.removed.done():
         _log.warning(
-            "could not leave: this node stays a member; to remove it, use `meteora leave` at another one", cause=cause
+            "could not leave: this node stays a member; to remove it, run `meteora leave` against another member",
+            cause=cause,
         )
 
 
@@ -57,7 +60,7 @@ async def _try_to_leave(node: Node, cluster: Cluster) -> tuple[bool, str]:
     """Whether this node has left, and if not, why."""
     if _is_last(node):
         return False, ""
-    _log.info("leaving the cluster: waiting for a majority to agree", gives_up_after_seconds=LEAVE_SECONDS)
+    _log.info("leaving the cluster: waiting for a quorum", gives_up_after_seconds=LEAVE_SECONDS)
     try:
         return await cluster.leave(LEAVE_SECONDS), ""
     except MeteoraError as error:

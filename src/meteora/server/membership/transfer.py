@@ -32,7 +32,7 @@ class LeadershipTransfer:
         `PermissionDenied` if the caller may not make it, `NotApplied`, or `OutcomeUnknown`.
         """
         if node_id == 0:
-            raise InvalidRequest("node_id is missing: 0 is no node's id")
+            raise InvalidRequest("node_id is missing: 0 is not a valid node id")
         deadline = asked.deadline
         remaining = await self._forwarder.wait_for_leader(deadline)
         if not self._node.leads:
@@ -44,7 +44,7 @@ class LeadershipTransfer:
             await self._find_ready(node_id, deadline)
             asked.ensure_allowed()
             await self._node.leadership.hand_over_to(node_id, deadline)
-            _log.info("handed leadership over, as was asked for", leader=node_id)
+            _log.info("transferred leadership on request", leader=node_id)
 
     async def _find_ready(self, successor: int, deadline: float) -> None:
         """Raises `ChangeRefused` if `successor` could not lead. A leader that is new has yet to hear of everybody."""
@@ -56,17 +56,17 @@ class LeadershipTransfer:
                 return
             if loop.time() >= patience_ends_at:
                 at = self._node.members.by_id[successor].raft_address
-                raise ChangeRefused(f"node {successor} at {at} is silent: it can't lead until it is heard from again")
+                raise ChangeRefused(f"node {successor} at {at} is not responding, so it can't become the leader")
             await asyncio.sleep(POLL_SECONDS)
 
     def _check_voter(self, node_id: int) -> None:
         members = self._node.members
         voters = ", ".join(map(str, sorted(members.configuration.voters)))
         if node_id not in members.by_id:
-            raise ChangeRefused(f"node {node_id} is no member of the cluster; those who could lead: {voters}")
+            raise ChangeRefused(f"node {node_id} is not a member of the cluster; choose one of the voters: {voters}")
         if node_id not in members.configuration.voters:
-            what = "being removed" if node_id in members.configuration.outgoing else "a learner, which gets no votes"
-            raise ChangeRefused(f"node {node_id} is {what}; those who could lead: {voters}")
+            what = "being removed" if node_id in members.configuration.outgoing else "a learner, which can't be elected"
+            raise ChangeRefused(f"node {node_id} is {what}; choose one of the voters: {voters}")
 
     async def _hear_of_successor(self, before: int, successor: int, deadline: float) -> None:
         """Until this node has heard who leads in place of `before`, so that its answer names the right one."""

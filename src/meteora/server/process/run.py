@@ -63,9 +63,9 @@ def run(config: NodeConfig, warnings: Sequence[str] = (), on_started: Callable[[
             runner.run(_serve(config, on_started))
         except RaftError as error:
             raise InternalError(
-                f"the node stopped, because what must hold does not: {error}. Its data is kept. If several members "
-                "were started from copies, as after a restore of their volumes, two histories exist: stop all members, "
-                "and recover exactly one, whose history has the writes that you need: see `meteora recover --help`. "
+                f"the node stopped: invariant violated: {error}. Its data is kept. If several members were started "
+                "from copies, as after a restore of their volumes, two histories exist: stop all members, and "
+                "recover exactly one, whose history has the writes that you need: see `meteora recover --help`. "
                 "Otherwise please report this"
             ) from error
 

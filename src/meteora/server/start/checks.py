@@ -34,9 +34,9 @@ async def ensure_no_copy(config: NodeConfig, directory: DataDirectory, node: Nod
         recovery = f"first run: meteora recover --force-new-cluster -d {shlex.quote(str(directory.name))}"
         remedy = "start it without -p and --initial-cluster" if is_alone else recovery
         raise DataDirectoryError(
-            f"data directory {directory.path} is a copy of that of node {node.node_id}, which runs at {places[0]}. To "
-            f"open the copy by itself, {remedy}. To add a member, start it with an empty directory. To move this "
-            "member, stop it before you copy its directory"
+            f"data directory {directory.path} is a copy of the directory of node {node.node_id}, which runs at "
+            f"{places[0]}. To run the copy on its own, {remedy}. To add a member, start it with an empty directory. "
+            "To move this member, stop it before you copy its directory"
         )
     if node.failed.done():
         note_failure(directory, node.failed)

@@ -57,8 +57,8 @@ def is_confirmed(
     verdicts = {reply.knows_witnesses for reply in replies if reply.HasField("knows_witnesses")}
     if False in verdicts or not members.instance_ids >= {instance_id, *unconfirmed_members}:
         raise StateDiverged(
-            "this node has run with a state that does not belong to the log beside it, but to another cluster. Remove "
-            "the node, and let it join again with an empty directory. Never make a new cluster of this state"
+            "this node has run with a state that does not belong to its log, but to another cluster. Remove the "
+            "node, and let it rejoin with an empty directory. Never create a new cluster from this state"
         )
     present = {instance_id, *(reply.instance_id for reply in replies)}
     voters = {node_id: members.by_id[node_id].instance_id for node_id in members.configuration.all_voters}

@@ -86,9 +86,9 @@ class NodeDisk:
             last_index = log.last_index()
         if last_index:
             raise DataDirectoryError(
-                f"data directory {self.directory.name} is of node {node_id}, which was stopped while it "
-                f"created a cluster of its own: start it with -i {node_id} and without -p or --initial-cluster to go "
-                "on with that, or choose another directory with -d"
+                f"data directory {self.directory.name} belongs to node {node_id}, which was stopped while "
+                f"bootstrapping its own cluster: to resume, start it with -i {node_id} and without -p or "
+                "--initial-cluster, or choose another directory with -d"
             )
 
     async def run(self, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
@@ -106,7 +106,7 @@ class NodeDisk:
     def migrate_log(self) -> None:
         """Bring the log to the format of this release. Blocks."""
         if migrate_log(self.directory):
-            _log.info("moved the log to the format of this release: earlier ones can't use the directory any more")
+            _log.info("migrated the log format: older releases can no longer use this directory")
 
     @contextmanager
     def opened_log(self, applied_index: int = 0) -> Iterator[RaftLog]:

@@ -72,9 +72,9 @@ def plan_start(config: NodeConfig, found: Findings) -> Plan:
     if not found.has_log:
         # Without its log, this node could vote twice, and deny what it has acknowledged.
         raise DirectoryDamaged(
-            f"data directory {config.data_directory} is of a member, but its log, raft/, is gone, and "
-            "with it what the node has promised: let it join anew: meteora leave -i "
-            f"{identity.node_id} at another member, then start it with -p and an empty directory. {SALVAGE_ADVICE}"
+            f"data directory {config.data_directory} belongs to a member, but its log, raft/, is gone, along with its "
+            f"votes and acknowledged entries. To rejoin, run meteora leave -i {identity.node_id} against another "
+            f"member, then start this node with -p and an empty directory. {SALVAGE_ADVICE}"
         )
     return Plan.GO_ON
 
@@ -84,8 +84,8 @@ def _plan_of_newcomer(config: NodeConfig, found: Findings) -> Plan:
     if former is not None and not former.removed:
         if not config.peers_to_ask:
             raise DataDirectoryError(
-                f"data directory {config.data_directory} has set a damaged state aside, and its node has yet to join "
-                f"anew: start it with -p and the Raft address of a member. {SALVAGE_ADVICE}"
+                f"a corrupt state was set aside in data directory {config.data_directory}, and the node has not "
+                f"rejoined: start it with -p and the Raft address of a member. {SALVAGE_ADVICE}"
             )
         return Plan.JOIN
     if former is not None and not config.peers_to_ask:
@@ -116,11 +116,13 @@ def ensure_may_found(config: NodeConfig, found: Findings) -> None:
         raise beside_etcd_error(config, found.etcd_trace)
     if found.old_data:
         raise DataDirectoryError(
-            f"data directory {config.data_directory} has old data in {found.old_data}, so this node founds no empty "
-            "cluster: finish the restore or recovery. For an empty cluster, move .before-* away"
+            f"data directory {config.data_directory} has old data in {found.old_data}, so this node will not "
+            "bootstrap an empty cluster: finish the restore or recovery. For an empty cluster, move .before-* away"
         )
     if config.learner:
-        raise ConfigurationError("a node with --learner can't found a cluster: give -p the Raft address of a member")
+        raise ConfigurationError(
+            "a node with --learner can't bootstrap a cluster: set -p to the Raft address of a member"
+        )
 
 
 def ensure_usable(config: NodeConfig, identity: Identity) -> None:
@@ -128,8 +130,8 @@ def ensure_usable(config: NodeConfig, identity: Identity) -> None:
     path = config.data_directory
     if identity.recovering:
         raise DataDirectoryError(
-            f"data directory {path} was being made a new cluster, and that is not done: go on with it by meteora "
-            f"recover --force-new-cluster -d {path}"
+            f"data directory {path} has an unfinished recovery: complete it with meteora recover --force-new-cluster "
+            f"-d {path}"
         )
     if failure := identity.diverged or identity.claimed:
         raise DirectoryDamaged(f"data directory {path}: {failure}")
@@ -139,7 +141,7 @@ def ensure_usable(config: NodeConfig, identity: Identity) -> None:
 
 def _ensure_room_for_damage(damage: MeteoraError, earlier: Sequence[str]) -> None:
     if len(earlier) >= MAX_DAMAGED_STATES:
-        raise not_replaced_error(damage, f"the data is damaged again: check the disk, and remove {', '.join(earlier)}")
+        raise not_replaced_error(damage, f"the data is corrupt again: check the disk, and remove {', '.join(earlier)}")
 
 
 def not_replaced_error(damage: MeteoraError, cause: str) -> DataDirectoryError:
@@ -151,9 +153,9 @@ def removed_error(config: NodeConfig, identity: Identity) -> DataDirectoryError:
     """Return the error of a node that was removed from its cluster, and is not told which one to join."""
     known = f" (last known: {', '.join(identity.peers)})" if identity.peers else ""
     return DataDirectoryError(
-        f"node {identity.node_id} was removed from cluster {identity.cluster_id:016x}; to join it anew, start it "
-        f"with -p and the Raft address of a member{known}: its old state is then set aside, nothing is deleted; to "
-        f"start a new cluster, choose another data directory than {config.data_directory}. {SALVAGE_ADVICE}"
+        f"node {identity.node_id} was removed from cluster {identity.cluster_id:016x}; to rejoin, start it with -p "
+        f"and the Raft address of a member{known}: its old state is then set aside, nothing is deleted; to start a "
+        f"new cluster, choose a data directory other than {config.data_directory}. {SALVAGE_ADVICE}"
     )
 
 
@@ -162,33 +164,33 @@ def beside_etcd_error(config: NodeConfig, trace: str) -> DataDirectoryError:
     path = config.data_directory
     if trace == MARK:
         return DataDirectoryError(
-            f"data directory {path} has {MARK} but no data in member/store, so this node founds no empty cluster. "
-            "Releases 0.5.0 and 0.6.0 kept the data beside member/, so their copies of member/ are empty: restore the "
-            "whole data directory, or a snapshot. For an empty cluster, move all contents of member/ out of the "
-            "directory"
+            f"data directory {path} has {MARK} but no data in member/store, so this node will not bootstrap an empty "
+            "cluster. Releases 0.5.0 and 0.6.0 kept the data beside member/, so their copies of member/ are empty: "
+            "restore the whole data directory, or a snapshot. For an empty cluster, move all contents of member/ out "
+            "of the directory"
         )
     if is_mark(trace):
         other = (path / trace).parent
         return DataDirectoryError(
-            f"data directory {path} has no member's data, but {other} is the member/ of a Meteora node, so this node "
-            "founds no empty cluster. To use that data, make it the member/ of --data-dir. For an empty cluster, move "
-            f"{other} out of the directory"
+            f"data directory {path} has no member data, but {other} is the member/ of a Meteora node, so this node "
+            "will not bootstrap an empty cluster. To use that data, make it the member/ of --data-dir. For an empty "
+            f"cluster, move {other} out of the directory"
         )
     if any(trace.endswith(f"/{default}") for default in config.etcd_default_directories):
         return DataDirectoryError(
-            f"data directory {path} has no member's data, but etcd's default directory {trace} has data or is "
-            f"unreadable, so this node bootstraps no empty cluster. To use that data, add --data-dir {trace} and run "
-            f"the node as its owner. For an empty cluster, add --data-dir {path}"
+            f"data directory {path} has no member data, but etcd's default directory {trace} has data or is "
+            f"unreadable, so this node will not bootstrap an empty cluster. To use that data, add --data-dir {trace} "
+            f"and run the node as its owner. For an empty cluster, add --data-dir {path}"
         )
     if trace != HIDDEN:
         return DataDirectoryError(
-            f"data directory {path} has no member's data, but {path / trace} has data of etcd, so this node founds no "
-            "empty cluster. Mount etcd's volume, or correct --data-dir. For an empty cluster, name directories apart "
-            "from that data, or move it away"
+            f"data directory {path} has no member data, but {path / trace} has etcd data, so this node will not "
+            "bootstrap an empty cluster. Mount etcd's volume, or correct --data-dir. For an empty cluster, use "
+            "directories separate from that data, or move it away"
         )
     return DataDirectoryError(
-        f"data directory {path} has the data of etcd in .member, so this node founds no empty cluster there. If "
-        "another member was restored, name it and this one in --initial-cluster. If none was, leave only .member in "
+        f"data directory {path} has etcd data in .member, so this node will not bootstrap an empty cluster there. If "
+        "another member was restored, list it and this node in --initial-cluster. If none was, leave only .member in "
         f"the directory, and run `meteora restore etcd.db -d {shlex.quote(str(path))}`. For an empty cluster, move "
         ".member away"
     )

@@ -115,14 +115,14 @@ class Start:
             await join(host.dialler, config.peers_to_ask, _trial(config, host, self._directory.instance_id))
         except JoinRefused as error:
             raise not_replaced_error(self._damage, str(error)) from None
-        _log.warning("damaged state set aside", moved_to=self._directory.set_damaged_aside(datetime.now(UTC)))
+        _log.warning("corrupt state set aside", moved_to=self._directory.set_damaged_aside(datetime.now(UTC)))
         self._damage = None
 
     def _go_on(self, config: NodeConfig) -> None:
         if config.peer_raft_address is not None or config.initial_cluster:
             option = "--initial-cluster" if config.initial_cluster else "-p"
             _log.info(
-                f"already a member: {option} only says where else to look for the others",
+                f"already a member: {option} is only used to discover peers",
                 cluster=f"{self._directory.cluster_id:016x}",
             )
 
@@ -131,7 +131,7 @@ class Start:
         directory, found = self._directory, self._findings()
         identity = directory.identity or directory.create_identity(config.node_id, _new_id())
         # Absolute, because a relative path from the wrong working directory is a common mistake.
-        _log.info("no member's data in the data directory", directory=str(config.data_directory.absolute()))
+        _log.info("no member data in the data directory", directory=str(config.data_directory.absolute()))
         if config.node_id not in (ANY_NODE_ID, identity.node_id):
             # No cluster has admitted it under the old id. The node with the new id needs an instance id of its own.
             self.disk.make_log(identity.node_id)
@@ -170,7 +170,7 @@ class Start:
         except JoinRefused as error:
             differences = "; ".join(f"{address} {cause}" for address, cause in causes.items())
             raise JoinRefused(
-                f"--initial-cluster may lead to another cluster: {differences}. If so, correct it. If not, {error}"
+                f"--initial-cluster may point to another cluster: {differences}. If so, correct it. If not, {error}"
             ) from None
 
     async def _join(

@@ -27,8 +27,7 @@ from meteora.server.swap.comparison import Comparison, lack_digests, with_digest
 from meteora.server.swap.rule import conflict, covers, has_log, have_other_keys, is_whole, name_of, voters_of
 
 CURE: Final = (
-    "start etcd once more, write any key, stop etcd by SIGTERM on one member after the other, and then "
-    "start Meteora again"
+    "start etcd once more, write any key, stop etcd with SIGTERM on one member at a time, and then start Meteora again"
 )
 
 CURE_OF_CONFLICT: Final = "Restore one snapshot on all members, or move the wrong member/ out of its directory"
@@ -123,7 +122,7 @@ class Agreement:
             return join
         if self._pledge.ballot and not self._is_released(standings):
             return Wait(
-                f"this node has chosen the data of {self._name(self._pledge.member_id)}, which has yet to serve"
+                f"this node has chosen the data of {self._name(self._pledge.member_id)}, which is not serving yet"
             )
         if refusal := obstacle or self._foreign_cluster(replies) or self._conflict(others) or self._loss(standings):
             self._refuse(refusal)
@@ -151,14 +150,14 @@ class Agreement:
                 continue
             if reply.origin.cluster_id == self._report.cluster_id and have_other_keys(reply.origin, self._report):
                 return (
-                    f"the cluster at {address} began with other keys at revision {self._report.revision}, from "
-                    f"{name_of(reply.origin)}: one of the two databases is damaged. Keep a copy of member/. To join "
-                    "that cluster, move member/ to .member, and name all members in --initial-cluster"
+                    f"the cluster at {address} was created from {name_of(reply.origin)}, with different keys at "
+                    f"revision {self._report.revision}: one of the two databases is corrupt. Keep a copy of member/. "
+                    "To join that cluster, move member/ to .member, and list all members in --initial-cluster"
                 )
             return (
-                f"a node of cluster {reply.cluster_id:016x} runs at {address}, and did not begin with this data. "
-                "To keep this data, stop that node. To join that cluster, move member/ to .member, and "
-                "name that node in --initial-cluster"
+                f"a node of cluster {reply.cluster_id:016x} runs at {address}, and that cluster was not created from "
+                "this data. To keep this data, stop that node. To join that cluster, move member/ to .member, and "
+                "list that node in --initial-cluster"
             )
         return None
 
@@ -172,7 +171,7 @@ class Agreement:
         reports = {self._instance_id: self._report} | {reply.instance_id: reply.standing.report for reply in others}
         for one, other in combinations(reports.values(), 2):
             if one.member_id == other.member_id:
-                return f"two nodes have the data of {name_of(one)}: give each member its own"
+                return f"two nodes have the data of {name_of(one)}: start each member with its own data"
             if why := conflict(one, other):
                 return f"{why}. {CURE_OF_CONFLICT}"
         return None
@@ -184,8 +183,8 @@ class Agreement:
             return None
         if without_log := [name_of(report) for report in reports if not has_log(report)]:
             return (
-                f"etcd's log is missing or damaged on {', '.join(without_log)}, so acknowledged writes may be missing. "
-                f"Give each node the --wal-dir that etcd had. Otherwise {CURE}"
+                f"etcd's log is missing or corrupt on {', '.join(without_log)}, so acknowledged writes may be "
+                f"missing. Give each node the --wal-dir that etcd had. Otherwise {CURE}"
             )
         ends = ", ".join(
             f"{name_of(each)} has applied {each.applied_index} of {max(each.last_change.index, each.applied_index)}"
@@ -203,11 +202,11 @@ class Agreement:
         self._seen |= {each.report.member_id: each for each in standings}
         own, reports = self.shown(self.revisions), [self._report, *(standing.report for standing in standings)]
         if lack_digests([own, *standings]):
-            return Wait("the nodes compare their data")
+            return Wait("the nodes are comparing their data")
         comparison = Comparison([own, *self._seen.values()])
         if difference := comparison.outvoted.get(self._report.member_id):
             self._refuse(
-                f"{difference}. Check its disk. To copy their data, move member/ to .member, and name all members in "
+                f"{difference}. Check its disk. To copy their data, move member/ to .member, and list all members in "
                 "--initial-cluster"
             )
         whole = [report for report in reports if is_whole(report, reports)]
@@ -223,9 +222,9 @@ class Agreement:
         if cause := comparison.tie or "; ".join(comparison.outvoted.values()):
             cure = "start etcd again, and replace the member whose data is wrong, as meteora check-etcd shows"
         elif earlier := ", ".join(name_of(each) for each in reports if not each.HasField("digests")):
-            cause, cure = f"an earlier release runs on {earlier}", "run one release on all members"
+            cause, cure = f"an earlier release runs on {earlier}", "run the same release on all members"
         else:
-            cause, cure = "etcd has compacted the revisions at which a majority could compare its data", CURE
+            cause, cure = "etcd has compacted the revisions at which a quorum could compare its data", CURE
         silent = ", ".join(map(self._name, sorted(self._silent(reports))))
         if not silent:
             self._refuse(f"{cause}: {cure}")
@@ -242,12 +241,12 @@ class Agreement:
             if own.is_converted and is_whole(self._report, [self._report, *pledged]):
                 return Act.FOUND
             if rival is None or _rank(rival.report) < _rank(self._report):
-                return Wait("a majority has yet to pledge itself to this node") if own.is_converted else Act.CONVERT
+                return Wait("waiting for a quorum to choose this node's data") if own.is_converted else Act.CONVERT
             own.ballot = 0
         if rival is not None:
             if rival.is_converted and covers(rival.report, self._report):
                 self._set_pledge(Pledge(rival.ballot, rival.report.member_id))
-            return Wait(f"{name_of(rival.report)} converts its data")
+            return Wait(f"{name_of(rival.report)} is converting its data")
         best = max(sources, key=_rank, default=None)
         silent = ", ".join(map(self._name, sorted(self._silent(reports))))
         if best is None:

@@ -34,7 +34,7 @@ class Swapper(Newcomer):
         self._reach.is_reached = True
         if not request.is_swapping:
             await context.abort(
-                grpc.StatusCode.FAILED_PRECONDITION, "it has the data of etcd, and waits for the other members with it"
+                grpc.StatusCode.FAILED_PRECONDITION, "it has etcd data, and is waiting for the other members to migrate"
             )
         return peer_pb2.MeetReply(
             instance_id=self._instance_id, standing=self._standing(request.revisions[:MAX_REVISIONS])

@@ -43,10 +43,10 @@ class Comparison:
         for subject, sides in _differences(standings):
             for winners in (side for side in sides if _is_majority(side, voters)):
                 for loser in (report for side in sides if side is not winners for report in side):
-                    self.outvoted[loser.member_id] = f"{name_of(loser)} has other {subject} than {_names(winners)}"
+                    self.outvoted[loser.member_id] = f"{name_of(loser)} has different {subject} than {_names(winners)}"
         rest = [each for each in standings if each.report.member_id not in self.outvoted]
         ties = (
-            f"the {subject} differ between {' and '.join(map(_names, sides))}, and no majority decides"
+            f"the {subject} differ between {' and '.join(map(_names, sides))}, and no version has a quorum"
             for subject, sides in _differences(rest)
         )
         self.tie = next(ties, "")

@@ -28,7 +28,7 @@ START_SECONDS: Final = 5
 SECONDS_PER_GIGABYTE: Final = 120
 """The pause of a swap: for the start and an election, and for the conversion and one copy."""
 
-_REPLACE: Final = "in etcd, by etcdctl member remove and member add, with an empty directory"
+_REPLACE: Final = "in etcd, using etcdctl member remove and member add, with an empty directory"
 
 _Surveyed = Sequence[tuple[Report, Survey]]
 
@@ -60,7 +60,9 @@ async def check_cluster(
         forecast.unseen.append("the data, until the peer URLs are usable")
         return
     if len({each.peerURLs[0].partition(":")[0] for each in listing}) > 1:
-        forecast.obstacles.append("the peer URLs mix http and https: give all one scheme by etcdctl member update")
+        forecast.obstacles.append(
+            "the peer URLs mix http and https: switch all to one scheme with etcdctl member update"
+        )
     await _check_peer_urls(forecast, members, {status.header.member_id for status, _ in snapshots}, source_host)
     read = [await asyncio.to_thread(_read, forecast, members, *each) for each in snapshots]
     if surveyed := [each for each in read if each is not None]:
@@ -70,10 +72,11 @@ async def check_cluster(
     forecast.space_bytes = SPACE_FACTOR * used_bytes
     forecast.facts += [
         f"space: each member needs up to {size_text(forecast.space_bytes)} free",
-        f"pause: about {START_SECONDS + SECONDS_PER_GIGABYTE * used_bytes / 1e9:.0f} s on idle hosts, plus your steps",
+        f"downtime: about {START_SECONDS + SECONDS_PER_GIGABYTE * used_bytes / 1e9:.0f} s on idle hosts, plus your "
+        "manual steps",
     ]
     forecast.unseen += [
-        "etcd's logs: whether they are intact, show a missed restore, and will end by a clean stop",
+        "etcd's logs: whether they are intact, show a missed restore, and will end with a clean shutdown",
         "whether the members reach each other, and accept each other's certificates",
         "writes and compactions after this check",
     ]
@@ -84,13 +87,15 @@ async def _check_peer_urls(
 ) -> None:
     causes = await asyncio.gather(*(why_closed(Dialler(source_host=source_host), member.address) for member in members))
     if all(causes):
-        forecast.unseen.append("the peer URLs, because none answers here: run this command on a member's host")
+        forecast.unseen.append(
+            "the peer URLs, because none is reachable from here: run this command on a member's host"
+        )
     for member, cause in zip(members, causes, strict=True):
         name = name_of(Report(member_id=member.id, members=members))
         forecast.facts.append(f"{name}: peer URL {member.address} ({cause or 'open'})")
         if member.id not in running:
             why = (
-                "it is a learner" if member.is_learner else "it has not answered: start it, name it in -a, or remove it"
+                "it is a learner" if member.is_learner else "it did not respond: start it, list it in -a, or remove it"
             )
             forecast.unseen.append(f"the data of {name}, because {why}")
         elif cause and not all(causes):
@@ -106,7 +111,7 @@ def _read(
     try:
         survey = Survey(Bolt(file), lambda _: None)
     except BackupDamaged as error:
-        forecast.obstacles.append(f"the database of {name} can't be used: {error}. Replace a damaged member {_REPLACE}")
+        forecast.obstacles.append(f"the database of {name} can't be used: {error}. Replace a corrupt member {_REPLACE}")
         return None
     forecast.obstacles += survey.obstacles
     report.MergeFrom(survey.report_at(survey.revision))
@@ -127,9 +132,13 @@ def _compare(forecast: Forecast, surveyed: _Surveyed) -> None:
     )
     forecast.obstacles += [f"{each}: replace it {_REPLACE}" for each in comparison.outvoted.values()]
     if comparison.tie:
-        forecast.obstacles.append(f"{comparison.tie}: read the data at each, and replace the wrong one {_REPLACE}")
+        forecast.obstacles.append(
+            f"{comparison.tie}: inspect the data on each member, and replace the wrong one {_REPLACE}"
+        )
     elif not any(comparison.confirms(each, reports) for each in reports):
-        forecast.obstacles.append("no majority of the voters could be compared: name all in -a, and check again")
+        forecast.obstacles.append(
+            "too few voters could be compared for a quorum: list all members in -a, and check again"
+        )
 
 
 def _stopped_at(revision: int, surveyed: _Surveyed) -> Iterator[Report]:
@@ -148,7 +157,7 @@ def _contents(survey: Survey) -> Iterator[str]:
     yield f"alarms: {', '.join(sorted({names.get(each.alarm, 'unknown') for each in survey.alarms})) or 'none'}"
     for kind, count in (("users", len(survey.users)), ("roles", len(survey.roles))):
         if count >= MAX_NAMES:
-            yield f"limit: all {kind} stay, but a node adds none beyond {MAX_NAMES}"
+            yield f"limit: all {kind} are kept, but no more can be added beyond {MAX_NAMES}"
     for name, role in survey.roles.items():
         if len(role.permissions) >= MAX_PERMISSIONS:
-            yield f"limit: role {name!r} keeps its permissions, but a node grants none beyond {MAX_PERMISSIONS}"
+            yield f"limit: role {name!r} keeps its permissions, but no more can be granted beyond {MAX_PERMISSIONS}"

@@ -41,7 +41,7 @@ def _obstacles_on_disk(config: NodeConfig, space_bytes: int) -> Iterator[str]:
         trace = etcd_trace_of(config, root)
         is_elsewhere = trace and not etcd_files.is_mark(trace)
         yield (
-            str(beside_etcd_error(config, trace)) if is_elsewhere else f"{root} has no data of etcd: correct --data-dir"
+            str(beside_etcd_error(config, trace)) if is_elsewhere else f"{root} has no etcd data: correct --data-dir"
         )
         return
     if (identity := read_identity(store_of(root))) and identity.cluster_id:

@@ -119,7 +119,7 @@ class Move:
         if self._directory.lock.is_lost():
             return  # member/ may be another one by now.
         if self._directory.cluster_id or self._note.pledge or self._note.is_joining:
-            _log.warning("etcd stays blocked: the others count on this node", remedy="start this node again")
+            _log.warning("etcd stays blocked: other members depend on this node", remedy="start this node again")
             return
         (self._directory.path / SWAP).unlink(missing_ok=True)
         self._directory.discard_identity()
@@ -174,7 +174,7 @@ class Move:
                 replies = {address: reply for address, reply in replies.items() if reply.cluster_id}
             else:
                 replies = await ask_all(self._dialler, {*agreement.addresses, *hints}, agreement.revisions)
-            obstacle = next((f"{each}. Start etcd again for that" for each in (*obstacles, *reach.obstacles)), "")
+            obstacle = next((f"{each}. Start etcd again to fix this" for each in (*obstacles, *reach.obstacles)), "")
             waited_seconds = time.monotonic() - began_at
             is_patient = waited_seconds < (CROSS_CHECK_SECONDS if agreement.is_ahead_of(replies) else PATIENCE_SECONDS)
             try:
@@ -182,9 +182,7 @@ class Move:
             except DataDirectoryError as refusal:
                 if not obstacle:
                     await _let_others_see(agreement, self._dialler)
-                raise DataDirectoryError(
-                    f"this node does not start on etcd's data in {self._root}: {refusal}"
-                ) from None
+                raise DataDirectoryError(f"this node can't migrate etcd's data in {self._root}: {refusal}") from None
             if isinstance(step, Join):
                 agreement.standing.ballot, agreement.standing.is_converted = 0, False
                 await self._join(step, report)
@@ -220,7 +218,7 @@ class Move:
         contents = await self._work("converting etcd's data", convert)
         _log.info("converted etcd's data", keys=contents.keys, leases=contents.leases, users=contents.users)
         if contents.orphans:
-            _log.warning("keys without their leases stay until deleted", keys=contents.orphans)
+            _log.warning("keys with missing leases will not expire", keys=contents.orphans)
 
     def _found(self, report: Report) -> None:
         self._note.origin.CopyFrom(report)
@@ -272,7 +270,7 @@ class Move:
                     self._store(replaces_replica=(await ask(trial)).replaces_replica)
                 except JoinRefused as cause:
                     raise JoinRefused(f"{refusal}. --auto-replace has changed nothing, because {cause}") from None
-        _log.warning("this node replaces its old instance", cause="its data of etcd is an old copy")
+        _log.warning("replacing this node's previous instance", cause="its etcd data is an old copy")
         request.replaces, request.needs_announcement, request.learner = True, False, self._note.replaces_replica
         return await ask(request)
 
@@ -301,7 +299,7 @@ class Move:
 def missing_log_obstacle(directory: Path) -> str:
     """Return the obstacle of a member whose log can't be read."""
     return (
-        f"etcd's log in {directory} is missing or damaged. Give this node the --wal-dir that etcd had. Otherwise {CURE}"
+        f"etcd's log in {directory} is missing or corrupt. Give this node the --wal-dir that etcd had. Otherwise {CURE}"
     )
 
 

@@ -31,7 +31,8 @@ def read_note(root: Path) -> Note:
         return Note()
     except (ValueError, TypeError, KeyError, AttributeError, json_format.ParseError) as error:
         raise DataDirectoryError(
-            f"data directory {root}: the file {SWAP} is damaged ({error!r}). If this node has served, delete that file"
+            f"data directory {root}: the file {SWAP} is corrupt ({error!r}). If this node has already served clients, "
+            "delete that file"
         ) from error
 
 

@@ -41,8 +41,8 @@ async def why_closed(dialler: Dialler, address: str) -> str:
 def stale_url_obstacle(member: Member, cause: str) -> str:
     """Return the obstacle of a member that runs, and can't be reached."""
     return (
-        f"{_name(member)} runs, but not at its peer URL {member.address} ({cause}): open that address, or run etcdctl "
-        f"member update {member.id:x} --peer-urls URL"
+        f"{_name(member)} is running, but unreachable at its peer URL {member.address} ({cause}): open that address, "
+        f"or run etcdctl member update {member.id:x} --peer-urls URL"
     )
 
 
@@ -71,7 +71,7 @@ class Reach:
     async def _called(self, member_id: int, _: Request) -> Response:
         self._callers.add(member_id)
         self.is_reached = True
-        return text_response(503, "this member runs Meteora, and waits for the others")
+        return text_response(503, "this member runs Meteora, and is waiting for the other members")
 
     async def run(self) -> None:
         """Check the members, until cancelled."""

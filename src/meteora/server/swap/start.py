@@ -91,7 +91,7 @@ class Swap:
             if config.has_etcd_flags or layout == NESTED:
                 etcd_files.take_over(self._root, log, layout)
                 if stray := etcd_files.set_stray_database_aside(self._root):
-                    _log.warning("ignored a database of etcd without its log", moved_to=stray)
+                    _log.warning("ignored an etcd database that has no log", moved_to=stray)
             if config.has_etcd_flags:
                 data = str(config.data_directory.absolute())
                 note_flags(self._root, EtcdFlags(config.peer_url.is_tls, data, str(log.absolute()) if log else ""))
@@ -108,7 +108,7 @@ class Swap:
             if node.removed.done():
                 return
             if time.monotonic() - began_at > PROGRESS_SECONDS:
-                troubles.tell("a majority of the members has yet to copy the data")
+                troubles.tell("waiting for a quorum to copy the data")
             await asyncio.sleep(PAUSE_SECONDS)
         self._note.is_complete = True
         with self._directory_errors():
@@ -135,7 +135,7 @@ def _locked_database(root: Path) -> BinaryIO:
         fcntl.flock(database, fcntl.LOCK_SH | fcntl.LOCK_NB)
     except BlockingIOError:
         database.close()
-        raise DataDirectoryError(f"etcd still runs on {root}: stop it by SIGTERM") from None
+        raise DataDirectoryError(f"etcd is still running on {root}: stop it with SIGTERM") from None
     return database
 
 

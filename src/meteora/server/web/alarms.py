@@ -36,7 +36,7 @@ class View:
 def no_leader(view: View) -> Iterator[str]:
     """Nothing can be read or written."""
     if not view.node.leader_id:
-        yield "No leader is known: a majority of the voters can't be reached, or an election is under way."
+        yield "No leader is known: a quorum can't be reached, or an election is in progress."
 
 
 def closed(view: View) -> Iterator[str]:
@@ -54,7 +54,7 @@ def unreachable_members(view: View) -> Iterator[str]:
 def differing_states(view: View) -> Iterator[str]:
     """A bug, or memory that lies."""
     for member in sorted(view.node.divergence.differing):
-        yield f"The state of node {member} differs from that of this node: see the log of both."
+        yield f"The state of node {member} differs from that of this node: see the logs of both."
 
 
 def growing_lags(view: View) -> Iterator[str]:
@@ -66,7 +66,7 @@ def growing_lags(view: View) -> Iterator[str]:
         then = [sample.lags.get(member) for sample in last]
         known = [each for each in then if each is not None]
         if lag > LAG_ENTRIES and len(known) == LAG_SAMPLES and known[0] < lag and known == sorted(known):
-            yield f"Node {member} falls behind: it lacks {lag:,} entries, and ever more."
+            yield f"Node {member} is falling behind: its lag is {lag:,} entries and growing."
 
 
 def slow_disk(view: View) -> Iterator[str]:

@@ -63,7 +63,7 @@ class Census:
         except RequestError:
             pass  # The node is overloaded, or has no revisions. The next look tries again.
         except Exception:  # noqa: BLE001  nobody reads this task's result
-            _log.exception("the count of the keys failed")
+            _log.exception("failed to count the keys")
         self._rests_until = loop.time() + REST_FACTOR * (loop.time() - began_at)
 
     async def _count(self, kind: bytes) -> int:

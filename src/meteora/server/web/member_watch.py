@@ -25,11 +25,11 @@ class MemberWatch:
         for member in sorted(others):
             if self._answers(member):
                 if self._missed.pop(member, 0) >= PATIENCE_LOOKS:
-                    self._node.events.note(f"node {member} answers again")
+                    self._node.events.note(f"node {member} is responding again")
                 continue
             self._missed[member] = self._missed.get(member, 0) + 1
             if self._missed[member] == PATIENCE_LOOKS:
-                self._node.events.note(f"node {member} does not answer")
+                self._node.events.note(f"node {member} is not responding")
 
     def _answers(self, member: int) -> bool:
         """Return whether there is a connection, and a leader hears from the member on it."""

@@ -88,7 +88,7 @@ class Probes:
     async def _corruption_check(self) -> str:
         failed = self._node.failed
         cause = failed.exception() if failed.done() and not failed.cancelled() else None
-        return "the node's data is damaged: see its log" if isinstance(cause, Corruption | StateDiverged) else ""
+        return "the node's data is corrupt: see its log" if isinstance(cause, Corruption | StateDiverged) else ""
 
     async def _voter_check(self) -> str:
         return "the node is a learner" if self._node.node_id in self._node.members.configuration.learners else ""
@@ -109,7 +109,7 @@ class Probes:
             async with asyncio.timeout(READY_SECONDS):
                 await self._node.catch_up(self._loop.time() + READY_SECONDS)
         except (RequestError, TimeoutError):
-            return f"not applied up to a confirmed index within {READY_SECONDS:g} s"
+            return f"the node did not reach a confirmed read index within {READY_SECONDS:g} s"
         return ""
 
     # Answers
@@ -146,7 +146,7 @@ def add_probes_of_swap(application: WebApplication) -> None:
         return ""
 
     async def waiting() -> str:
-        return "the swap from etcd is not complete: see the node's log"
+        return "the migration from etcd is not complete: see the node's log"
 
     async def health(request: Request) -> Response:
         return _health_response([] if request.query.get("serializable") == ["true"] else [await waiting()])

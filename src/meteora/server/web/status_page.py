@@ -158,7 +158,7 @@ class StatusPage:
         link = self._transport.links.get(member)
         if link is not None and not link.is_connected:
             return "can't be reached"
-        return "is connected, and silent" if answer is None else ""
+        return "is connected but not responding" if answer is None else ""
 
     def _member(
         self, node_id: int, member: Member, answer: NodeStatusReply | None, unreachable: dict[int, str]
