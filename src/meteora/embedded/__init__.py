@@ -1,7 +1,7 @@
-"""Nodes as child processes of a Python program. No code of the program runs in a node.
+"""Nodes as child processes of a Python program. No application code runs in a node.
 
-- `node` is `meteora.Node`: a `claim` on the node of one `directory`, and a thread that restarts the node.
-- `__main__` is the child process. It ends when no process has a claim.
-- `cluster` and `scratch` are the nodes of pytest's fixtures; `links` and `proxy` make partitions.
+- `node` implements `meteora.Node`: a `claim` (a shared lock) on the node in one `directory`, and a supervisor thread.
+- `__main__` is the child process. It exits when no process holds a claim.
+- `cluster` and `scratch` back the pytest fixtures; `links` and `proxy` simulate network partitions.
 - `process` starts and stops a server, also for the project's tests, tools and benchmark.
 """

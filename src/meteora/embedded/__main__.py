@@ -1,4 +1,4 @@
-"""The child process: `meteora start` with the settings in the record, until no process has a claim.
+"""The child process, which runs `meteora start` with the recorded settings until no process holds a claim.
 
 python -m meteora.embedded DATA_DIRECTORY GATE_DESCRIPTOR
 """
@@ -32,14 +32,14 @@ from meteora.storage.directory_lock import store_of
 from meteora.storage.identity import read_identity
 
 CHECK_SECONDS: Final = 0.1
-"""Seconds between two checks for users."""
+"""Seconds between checks whether any process still uses the node."""
 
 MAX_LOG_BYTES: Final = 8 << 20
-"""Size at which `log` replaces `log.1`."""
+"""Size in bytes above which `log` is rotated to `log.1`."""
 
 
 class Child:
-    """This process, as the node of one directory."""
+    """The child process that runs the node of one data directory."""
 
     def __init__(self, directory: Directory, gate: int) -> None:
         self._directory = directory
@@ -60,7 +60,7 @@ class Child:
             serve(config, on_started=lambda: self._report_start(config))
             identity = read_identity(store_of(directory.data_directory))
             if identity is not None and identity.removed:
-                # A restart would let the node join again, against the will of the operator.
+                # A restart would rejoin the cluster and undo the operator's removal.
                 is_removed = True
                 raise DataDirectoryError(f"node {identity.node_id} was removed from its cluster")
         except MeteoraError as error:
@@ -78,7 +78,7 @@ class Child:
     def _config(self) -> NodeConfig:
         settings = self._order.settings | self._order.free_ports
         for each in SETTINGS:
-            # An option can only turn a flag on. Its variable can also override a true in the file of --config.
+            # An option can only turn a flag on, but its environment variable can also override true in the config file.
             if isinstance(each.kind, Flag) and each.key in settings:
                 os.environ[each.variable] = settings.pop(each.key)
         settings["data-directory"] = str(self._directory.data_directory)
@@ -121,14 +121,14 @@ class Child:
     def _check(self) -> None:
         directory = self._directory
         if not directory.has_file("running", self._running):
-            # An orderly stop would write files by their paths, where another node's data may be by now.
+            # A graceful shutdown would write to paths that may now hold another node's data.
             os._exit(1)
         if directory.read().is_stopping:
             self._is_unused = True
             return
-        # A process that waits for this node to stop holds the gate, so the check must not wait for the gate.
+        # Don't block on the `gate` lock: its holder may be waiting for this node to stop.
         with directory.gate(timeout_seconds=0):
-            # A user that has left before a request must not count, so the requests come first.
+            # Receive port requests first, so that a user that left before a request is not counted.
             is_asked = self._port_requests.receive()
             if directory.has_users():
                 self._used_at = time.monotonic()
@@ -150,7 +150,7 @@ def _ports_of(config: NodeConfig) -> set[int]:
 
 
 if __name__ == "__main__":
-    # The thread that has started this process may block signals. SIGHUP comes if the program ends during a pause.
+    # The parent's thread may have blocked signals. SIGHUP arrives if the parent exits while this process is paused.
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     gc.set_threshold(100_000)  # Imports make no garbage. The server sets its own threshold.

@@ -1,4 +1,4 @@
-"""Keyword arguments as the settings of `meteora start`. The node itself checks their values."""
+"""Conversion of keyword arguments to `meteora start` settings. The node itself validates their values."""
 
 import os
 from collections.abc import Container, Iterable, Mapping
@@ -18,11 +18,11 @@ PORTS: Final = ("kv-port", "raft-port")
 KINDS: Final[Mapping[str, Kind]] = {"config": File(), **{each.key: each.kind for each in SETTINGS}}
 
 _ADDRESSES: Final = {"address", "advertise-address", "advertise-client-urls", "advertise-peer-url", "config"}
-"""Settings by which a program says where other hosts reach its node."""
+"""Settings that may define the node's address, and so disable the loopback default."""
 
 
 def settings_of(arguments: Mapping[str, Any], *, is_temporary: bool) -> dict[str, str]:
-    """Return the text of each setting by the long name of its option. Raise `ConfigurationError`."""
+    """Return the settings as strings, keyed by long option name. Raises `ConfigurationError`."""
     reject_ignored(arguments, ["data_directory"], "only the first argument of Node sets the data directory")
     texts: dict[str, str] = {}
     for name, value in _given(arguments).items():
@@ -43,7 +43,7 @@ def reject_ignored(arguments: Mapping[str, Any], names: Container[str], reason: 
 
 
 def differences(ours: Mapping[str, str], theirs: Mapping[str, str]) -> list[str]:
-    """Describe each setting that has two values. An omitted setting has its default."""
+    """Describe each setting whose values differ. An omitted setting has its default."""
     defaults = {each.key: _as_text(each.default) for each in SETTINGS if each.default not in (None, ())}
     found = []
     for key in sorted(ours.keys() | theirs.keys()):
@@ -72,7 +72,7 @@ def _text(name: str, value: Any) -> str:
         expected = "True or False" if isinstance(kind, Flag) else "a value, not True or False"
         raise ConfigurationError(f"{name} is {value!r}: expected {expected}")
     if isinstance(kind, Size):
-        with suppress(ValueError):  # The node names the error.
+        with suppress(ValueError):  # The node reports the error.
             value = parse_size(value)
     # A process with another working directory may restart the node.
     is_path = isinstance(kind, File) and isinstance(value, str | os.PathLike) and value != ""

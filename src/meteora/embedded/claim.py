@@ -1,4 +1,4 @@
-"""One process's claim on the node of a data directory: the node runs while any process has one."""
+"""One process's claim on the node of a data directory. The node runs while any process holds a claim."""
 
 import os
 import shutil
@@ -19,11 +19,11 @@ from meteora.embedded.process import STOP_SECONDS, Process, ReservedPorts, neutr
 from meteora.errors import ConfigurationError, DataDirectoryError, StartupError, lacking_module
 
 _SHOWN_LINES: Final = 5
-"""Lines of the log in the error about a node that ended without a message."""
+"""Log lines to include in the error if a node exits without reporting one."""
 
 
 class Claim:
-    """A claim, which one thread at a time uses. Its methods block, and raise `MeteoraError`."""
+    """A shared lock that keeps a node running. Not thread-safe. Its methods block, and raise `MeteoraError`."""
 
     def __init__(
         self,
@@ -33,11 +33,11 @@ class Claim:
         linger_seconds: float = 0.0,
         peer_routes: Mapping[str, str] | None = None,
     ) -> None:
-        """Start nothing. Without `data_directory`, the node is temporary."""
+        """Prepare the claim without starting the node. Without `data_directory`, the node is temporary."""
         if data_directory == "":
             raise ConfigurationError("data_directory is empty: pass a directory, or None for a temporary node")
         if getattr(sys, "frozen", False):
-            # Its executable would run the program again, which would start another, without end.
+            # A frozen executable would rerun the program itself, which would spawn copies endlessly.
             raise StartupError("a frozen program has no Python to run a node: run `meteora start`, and use a Client")
         if find_spec("rocksdict") is None:
             raise StartupError(lacking_module("rocksdict"))
@@ -59,7 +59,7 @@ class Claim:
         self._identity: tuple[int, int, int] | None = None
 
     def take(self) -> Record:
-        """Take the claim, and start the node unless it runs. Return its record. Call `release` also after an error."""
+        """Acquire the claim, start the node if needed, and return its record. Call `release` even after an error."""
         directory = self.directory
         with self._translated_errors():
             directory.make()
@@ -77,7 +77,7 @@ class Claim:
                 # The offset distinguishes this descriptor from one that a forked child opens for the same file.
                 os.lseek(self._lock, os.getpid(), os.SEEK_SET)
                 self._identity = _identity_of(self._lock)
-                # A node that lingers without users gives way to other settings, and to another release.
+                # Restart an unused, lingering node if the settings or the release have changed.
                 is_edited = found.config_changed_at != self._config_changed_at()
                 is_outdated = not is_shared and (different or is_edited or found.release != __version__)
                 if is_outdated or found.is_stopping or found.error:
@@ -87,7 +87,7 @@ class Claim:
                 return directory.read()
 
     def restart(self) -> bool:
-        """Start the node if it is gone, and return whether it was. Raise the error with which it has ended."""
+        """Restart the node if it has exited, and return whether it had. Raise its exit error instead, if any."""
         directory = self.directory
         with self._translated_errors():
             self._check_directory()
@@ -102,17 +102,17 @@ class Claim:
                 return True
 
     def check(self) -> None:
-        """Raise the error with which the node has ended. Any thread may call this."""
+        """Raise the error that the node exited with, if any. Thread-safe."""
         with self._translated_errors():
             self._check_directory()
             self.directory.read().check()
 
     def release(self) -> None:
-        """Give up the claim. If it was the last one, and the node does not linger, wait until the node has ended."""
+        """Release the claim. If it was the last one and the node does not linger, wait for the node to exit."""
         had_claim = self._lock is not None
         self.close_descriptors()
         is_last = not had_claim
-        # The directory may have been removed. The node then stops by itself.
+        # The directory may have been removed, in which case the node exits on its own.
         with suppress(OSError):
             if had_claim and not self._order.linger_seconds:
                 with self.directory.gate():
@@ -120,12 +120,12 @@ class Claim:
                         self._stop_node()
         if is_last and self.child is not None:
             self.child.kill()
-        # A node that runs on for a fork removes its directory itself.
+        # A node that keeps running for a forked process removes its own directory.
         if self._order.is_temporary and not (self.child is not None and self.child.is_running):
             shutil.rmtree(self.directory.data_directory, ignore_errors=True)
 
     def close_descriptors(self) -> None:
-        """Give up this process's copy of the claim, without a look at the node."""
+        """Close this process's descriptors for the claim, without checking or stopping the node."""
         lock, self._lock = self._lock, None
         # A forked child may have closed the descriptor, and reused its number.
         if lock is not None and _identity_of(lock) == self._identity:
@@ -151,7 +151,7 @@ class Claim:
         return {key: str(self._ports.reserve()) for key in PORTS if self._order.settings.get(key) == "0"}
 
     def _stop_node(self) -> None:
-        """Ask by the record, and not by a signal: the node's process id may be of another container."""
+        """Stop the node through the record file. A signal is unsafe, as the pid may be from another container."""
         directory = self.directory
         if directory.is_running():
             directory.write(directory.read(), is_stopping=True)
@@ -160,11 +160,11 @@ class Claim:
     def _start_node(self, gate: int, free_ports: dict[str, str]) -> None:
         directory = self.directory
         if self.child is not None:
-            self.child.kill()  # It has released its lock, and is ending.
+            self.child.kill()  # The old process has released its lock and is exiting.
         order = replace(self._order, free_ports=free_ports, config_changed_at=self._config_changed_at())
         directory.write(order)
-        # -P: a file in the working directory must not replace a module. In a process group of its own, the node misses
-        # the program's Ctrl-C, and the system resumes it if it is paused when the program ends.
+        # -P keeps files in the working directory from shadowing modules. In its own process group, the node does not
+        # receive the program's Ctrl-C, and the OS resumes it if it is paused when the program exits.
         command = [_python(), "-P", "-m", "meteora.embedded", str(directory.data_directory), str(gate)]
         child = self.child = Process(command, directory.log, _environment(), pass_fds=[gate], process_group=0).start()
         try:
@@ -201,7 +201,7 @@ def _identity_of(descriptor: int) -> tuple[int, int, int] | None:
 
 
 def _python() -> str:
-    """Return this program's Python. A server that embeds Python, such as uWSGI, names itself in `sys.executable`."""
+    """Return the Python interpreter's path. Under a server such as uWSGI, `sys.executable` is the server."""
     if "python" in Path(sys.executable or "").name.lower():
         return sys.executable
     name = f"python{sysconfig.get_python_version()}"
@@ -216,7 +216,7 @@ def _python() -> str:
 
 
 def _environment() -> dict[str, str]:
-    """Return the environment in which a child finds this package, also if the program has changed `sys.path` for it."""
+    """Return an environment in which the child can import this package, even from a custom `sys.path`."""
     environment, home = neutral_environment(), str(Path(__file__).parents[2])
     if home not in (sysconfig.get_path("purelib"), sysconfig.get_path("platlib")):
         environment["PYTHONPATH"] = os.pathsep.join(filter(None, (environment.get("PYTHONPATH"), home)))

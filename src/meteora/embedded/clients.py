@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class Clients:
-    """The clients of a node or a cluster that the program still refers to."""
+    """Weak references to the clients of a node or cluster."""
 
     def __init__(self, **defaults: Any) -> None:
         self._defaults = defaults

@@ -1,4 +1,4 @@
-"""Real nodes on the loopback that a test kills, pauses and isolates. No node restarts by itself."""
+"""A local cluster of real nodes that a test can kill, pause and isolate. Nodes never restart automatically."""
 
 import os
 import signal
@@ -37,11 +37,11 @@ class Member:
 
     def __init__(self, node_id: int, endpoint: str, claim: Claim, links: Links, isolated: set[int]) -> None:
         self.id = node_id
-        """The node id, from 1."""
+        """The node id, starting at 1."""
         self.endpoint = endpoint
         """The KV address."""
         self.log_file: Path = claim.directory.log
-        """The file with the log of all starts."""
+        """The log file, which is kept across restarts."""
         self._claim = claim
         self._links = links
         self._isolated = isolated
@@ -57,24 +57,24 @@ class Member:
         return not self._is_paused and self.id not in self._isolated and self._child.is_running
 
     def kill(self) -> None:
-        """End the node by SIGKILL. It keeps its data and its ports."""
+        """Kill the node with SIGKILL. It keeps its data and its ports."""
         self._child.kill()
         self._is_paused = False
 
     def start(self) -> None:
-        """Start the node again, unless it runs."""
+        """Restart the node unless it is running."""
         if self._claim.restart():
             self._started_in = Home()
 
     def pause(self) -> None:
-        """Freeze the node by SIGSTOP. Its connections stay open, and get no answers."""
+        """Pause the node with SIGSTOP. Its connections stay open but unresponsive."""
         if self._child.is_running:
             self._child.process.send_signal(signal.SIGSTOP)
             os.waitid(os.P_PID, self._child.process.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
             self._is_paused = True
 
     def resume(self) -> None:
-        """Let a paused node continue."""
+        """Resume a paused node."""
         self._child.process.send_signal(signal.SIGCONT)
         self._is_paused = False
 
@@ -85,7 +85,7 @@ class Member:
 
     @property
     def _child(self) -> Process:
-        # In a forked child, `Popen` reports a running node as ended, and sends it no signal.
+        # In a forked child, `Popen` reports a running node as exited, and does not signal it.
         if not self._started_in.is_here and self._claim.directory.is_running():
             self._started_in.ensure_here("Cluster")
         assert self._claim.child is not None
@@ -93,10 +93,10 @@ class Member:
 
 
 class Cluster:
-    """A temporary cluster of `size` voters. `settings` are those of `Node`, for each of them."""
+    """A temporary cluster of `size` voters. `settings` are `Node` settings that apply to every node."""
 
     def __init__(self, size: int = 3, **settings: Any) -> None:
-        """Start the nodes, and wait until all vote."""
+        """Start the nodes, and wait until all are voters."""
         if size < 1:
             raise ConfigurationError(f"size is {size}: a cluster needs at least one node")
         self.members: list[Member] = []
@@ -140,15 +140,15 @@ class Cluster:
         return [member.endpoint for member in self.members]
 
     def client(self, **options: Any) -> Client:
-        """Return a new client with these options of `Client`; its default timeout is 30 s. `close` closes it."""
+        """Return a new `Client` with these options and a default timeout of 30 s. `close` closes it."""
         return self._clients.new(self.endpoints, options)
 
     def async_client(self, **options: Any) -> AsyncClient:
-        """Return a new client with these options of `AsyncClient`, for `async with`."""
+        """Return a new `AsyncClient` with these options, for use in `async with`."""
         return self._clients.new_async(self.endpoints, options)
 
     def leader(self) -> Member:
-        """Wait until an available node leads, and return it. Raise `TimeoutError`, at once without a majority."""
+        """Wait for an available leader and return it. Raises `TimeoutError`, immediately if there is no quorum."""
         available = [member for member in self.members if member.is_available]
         if len(available) <= len(self.members) // 2:
             raise TimeoutError(f"no leader is possible: {len(available)} of {len(self.members)} nodes are available")
@@ -164,7 +164,7 @@ class Cluster:
         return found[0]
 
     def followers(self) -> list[Member]:
-        """Return the available nodes but the leader. Raise as `leader`."""
+        """Return the available nodes except the leader. Raises `TimeoutError` like `leader`."""
         leader = self.leader()
         return [member for member in self.members if member.is_available and member is not leader]
 
@@ -191,7 +191,7 @@ class Cluster:
 
 
 def _view_of(metrics_port: int) -> _View | None:
-    """Read a node's metrics, which need no certificate and no login. Return None if it does not answer."""
+    """Read a node's metrics, which need no certificate or login. Return None if it does not respond."""
     try:
         with closing(HTTPConnection(LOOPBACK, metrics_port, timeout=_METRICS_SECONDS)) as connection:
             connection.request("GET", "/metrics")

@@ -1,15 +1,15 @@
-"""The files by which processes share one node: `.embedded/` in its data directory.
+"""The files through which processes share one node: `.embedded/` in its data directory.
 
-    users     each process with a claim holds a shared lock
-    running   the node holds an exclusive lock
-    gate      a process holds an exclusive lock while it takes a claim, starts the node, or decides to stop it
-    record    the settings of the node, and its state, as JSON
-    log       the output of the node; `log.1` has the part before
+- `users`: each process with a claim holds a shared lock.
+- `running`: the node holds an exclusive lock.
+- `gate`: a process holds an exclusive lock while it acquires a claim, starts the node, or decides to stop it.
+- `record`: the node's settings and state, as JSON.
+- `log`: the node's output, rotated to `log.1`.
 
-The system releases the locks of a killed process. Invariants:
+The OS releases the locks of a killed process. Invariants:
 
-- A starting node inherits the gate, and keeps it until it has started. So the next holder never sees half a start.
-- Only the holder of the gate tests `users`. So no claim is taken between that test and the decision to stop.
+- A starting node inherits the `gate` lock and holds it during startup, so the next holder never sees a partial start.
+- Only the holder of `gate` tests `users`, so no claim is acquired between that test and the decision to stop.
 """
 
 import fcntl
@@ -31,19 +31,19 @@ START_SECONDS: Final = 600.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Record:
-    """The order for a node, from the process that starts it, and the node's answer."""
+    """The settings that the parent process writes for a node, and the state that the node writes back."""
 
     release: str = ""
     settings: dict[str, str] = field(default_factory=dict)
-    """Values by the long names of the options of `meteora start`."""
+    """Values of the `meteora start` options, keyed by long name."""
     config_changed_at: int = 0
-    """The modification time of the file of `config`, in nanoseconds."""
+    """Modification time of the `config` file, in nanoseconds."""
     free_ports: dict[str, str] = field(default_factory=dict)
-    """The ports that replace those settings whose value is 0."""
+    """The ports allocated for settings whose value is 0."""
     peer_routes: dict[str, str] = field(default_factory=dict)
     linger_seconds: float = 0.0
     is_temporary: bool = False
-    """Whether the node removes the data directory after its last user."""
+    """Whether the node deletes the data directory when its last user is gone."""
 
     pid: int = 0
     """0 until the node has started."""
@@ -51,20 +51,20 @@ class Record:
     raft_address: str = ""
     is_stopping: bool = False
     error: str = ""
-    """The message with which the node has ended."""
+    """The error message that the node exited with."""
     error_class: str = ""
     is_removed: bool = False
-    """Whether the node has ended because it was removed from its cluster."""
+    """Whether the node exited because it was removed from its cluster."""
 
     def check(self) -> None:
-        """Raise the error with which the node has ended, if there is one."""
+        """Raise the error that the node exited with, if any."""
         if self.error:
             kind: type[errors.MeteoraError] = getattr(errors, self.error_class, errors.StartupError)
             raise kind(self.error)
 
 
 class Directory:
-    """The files of one node. All methods raise `OSError`."""
+    """The `.embedded/` files of one node. All methods may raise `OSError`."""
 
     def __init__(self, data_directory: Path) -> None:
         self.data_directory = data_directory
@@ -77,7 +77,7 @@ class Directory:
         self._path.mkdir(mode=0o700, exist_ok=True)
 
     def read(self) -> Record:
-        """Return the record; an empty one if there is none, or if a power loss has damaged it."""
+        """Return the record, or an empty one if the file is missing or corrupt, as after a power loss."""
         try:
             content = json.loads((self._path / "record").read_bytes())
         except (FileNotFoundError, ValueError):
@@ -93,7 +93,7 @@ class Directory:
 
     @contextmanager
     def gate(self, timeout_seconds: float = START_SECONDS) -> Iterator[int]:
-        """Hold the gate, and yield its descriptor."""
+        """Hold the `gate` lock, and yield its descriptor."""
         with self._opened("gate") as gate:
             wait_until(lambda: _try_lock(gate, fcntl.LOCK_EX), "another process has started the node", timeout_seconds)
             yield gate
@@ -107,7 +107,7 @@ class Directory:
         return self._held("running", fcntl.LOCK_EX)
 
     def has_users(self) -> bool:
-        """Return whether any process has a claim. The caller holds the gate."""
+        """Return whether any process holds a claim. The caller must hold the `gate` lock."""
         with self._opened("users") as users:
             return not _try_lock(users, fcntl.LOCK_EX)
 
@@ -117,7 +117,7 @@ class Directory:
             return not _try_lock(running, fcntl.LOCK_SH)
 
     def has_file(self, name: str, descriptor: int) -> bool:
-        """Return whether `descriptor` is still the file `name`: not after the directory was removed or moved."""
+        """Return whether `descriptor` still refers to the file `name`. False if the directory was removed or moved."""
         try:
             return os.path.samestat(os.fstat(descriptor), (self._path / name).stat())
         except (FileNotFoundError, NotADirectoryError):
@@ -137,7 +137,7 @@ class Directory:
         try:
             yield descriptor
         finally:
-            # Closing alone would leave the lock to a fork that another thread has made.
+            # Unlock explicitly, because a process forked by another thread would keep the lock after the close.
             fcntl.flock(descriptor, fcntl.LOCK_UN)
             os.close(descriptor)
 

@@ -1,8 +1,8 @@
-"""A node without users gives way to a new node that needs one of its ports.
+"""Port handover: an unused, lingering node stops when a new node needs one of its ports.
 
-For each of its ports, a node listens on an abstract Unix socket. These belong to the network namespace, as ports do,
-and vanish with their process. A new node connects, and waits for the end of the connection. A node that has users ends
-it at once. A node without users stops, and so ends it last.
+A node listens on one abstract Unix socket per port. Like ports, these sockets belong to the network namespace and
+disappear with their process. A new node connects and waits for the connection to close. A node that is in use closes it
+right away. An unused node stops, which closes the connection after the ports are free.
 """
 
 import socket
@@ -11,7 +11,7 @@ from contextlib import suppress
 
 
 def ask_for_ports(ports: Iterable[int], timeout_seconds: float) -> None:
-    """Wait until no unused node has one of the ports. The node's own start reports any port that stays in use."""
+    """Wait for unused nodes to release the ports. Startup later reports any port that is still in use."""
     for port in ports:
         with suppress(OSError), socket.socket(socket.AF_UNIX) as request:
             request.settimeout(timeout_seconds)
@@ -20,7 +20,7 @@ def ask_for_ports(ports: Iterable[int], timeout_seconds: float) -> None:
 
 
 class PortRequests:
-    """The requests of new nodes for the ports of this one."""
+    """Requests from new nodes for this node's ports."""
 
     def __init__(self, ports: Iterable[int]) -> None:
         self._listeners: list[socket.socket] = []
@@ -32,14 +32,14 @@ class PortRequests:
                 self._listeners[-1].setblocking(False)
 
     def receive(self) -> bool:
-        """Return whether a new node asks for a port. It waits until `refuse`, or until this process has ended."""
+        """Return whether a port request is pending. The requester waits until `refuse` or until this process exits."""
         for listener in self._listeners:
             with suppress(BlockingIOError):
                 self._requests.append(listener.accept()[0])
         return bool(self._requests)
 
     def refuse(self) -> None:
-        """Let the new nodes go on without the ports."""
+        """Reject the pending requests by closing their connections."""
         while self._requests:
             self._requests.pop().close()
 

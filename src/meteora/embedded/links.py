@@ -1,4 +1,4 @@
-"""A proxy on each link between two nodes, so that a test can make partitions without root."""
+"""A proxy on each link between two nodes, so that a test can create partitions without root."""
 
 import asyncio
 import threading
@@ -13,10 +13,10 @@ from meteora.embedded.proxy import Proxy
 
 
 class Links:
-    """The proxies, on an event loop in a thread of their own. Each method returns when it has taken effect."""
+    """The proxies, which run on a dedicated event loop thread. Each method returns when it has taken effect."""
 
     def __init__(self, raft_ports: Mapping[int, int], ports: ReservedPorts) -> None:
-        """`raft_ports`: the port of each node, by its id."""
+        """`raft_ports` maps node ids to Raft ports."""
         self._raft_ports = raft_ports
         self._ports = {link: ports.reserve() for link in permutations(raft_ports, 2)}
         self._proxies = {link: Proxy(LOOPBACK, raft_ports[link[1]], Random(0)) for link in self._ports}
@@ -44,7 +44,7 @@ class Links:
         self._run(self._isolate(node_ids))
 
     def close(self) -> None:
-        """End all connections, and the thread."""
+        """Close all connections and stop the thread."""
         for proxy in self._proxies.values():
             self._run(proxy.close())
         self._loop.call_soon_threadsafe(self._loop.stop)

@@ -1,4 +1,4 @@
-"""`meteora.Node`: a claim on a node, and a thread that takes the claim, restarts the node, and releases the claim."""
+"""`meteora.Node`, and its supervisor thread, which holds the claim on the node and restarts it."""
 
 import asyncio
 import importlib
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from meteora.client import AsyncClient, Client
 
 CHECK_SECONDS: Final = 0.2
-"""Seconds between two checks that the node runs."""
+"""Seconds between checks that the node is running."""
 
 _log = get_logger("embedded")
 
@@ -31,14 +31,14 @@ class Node:
             node.client().put("key", "value")
 
     `settings` are the options of `meteora start`, with underscores. `METEORA_` variables have no effect. The node
-    listens on 127.0.0.1 unless an address or `config` is given, and `kv_port=0` or `raft_port=0` is a free port.
-    Without `data_directory`, it has free ports and a temporary directory, and ends at `close` or with the program.
+    listens on 127.0.0.1 unless an address or `config` is given, and `kv_port=0` or `raft_port=0` picks a free port.
+    Without `data_directory`, it uses free ports and a temporary directory, and stops on `close` or program exit.
 
-    Processes that name one directory share one node, and any of them restarts it after a kill. The node stops
-    `linger_seconds` after the last of them has closed its `Node`, or has ended in any way.
+    Processes that use the same directory share one node, and any of them restarts it if it is killed. The node stops
+    `linger_seconds` after the last of them has closed its `Node` or exited.
 
-    The constructor returns when the node serves, or has waited a second for its peers. It raises the `MeteoraError`
-    with which the node refuses to start. On a running event loop it returns at once, and `async with` waits instead.
+    The constructor returns when the node is serving, or has waited a second for its peers. It raises a `MeteoraError`
+    if the node fails to start. On a running event loop it returns immediately, and `async with` waits instead.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class Node:
         threading.Thread(target=self._run, name="meteora node", daemon=True).start()
         if self._is_awaited:
             try:
-                importlib.import_module("meteora.client")  # While the child loads its own modules.
+                importlib.import_module("meteora.client")  # Overlap this import with the child's startup.
                 self._startup().result()
             except BaseException:
                 self._closing.set()
@@ -103,34 +103,34 @@ class Node:
 
     @property
     def log_file(self) -> Path:
-        """The file with the node's log."""
+        """The node's log file."""
         return self._claim.directory.log
 
     @property
     def pid(self) -> int:
-        """The process id of the node's latest start; 0 during a restart."""
+        """The node's most recent process id, or 0 during a restart."""
         self._startup().result()
         return self._claim.directory.read().pid
 
     def client(self, **options: Any) -> "Client":
-        """Return a new client with these options of `Client`. `close` closes it. Raise as `check`."""
+        """Return a new `Client` with these options. `close` closes it. Raises the errors of `check`."""
         self.check()
         return self._clients.new(self.endpoint, options)
 
     def async_client(self, **options: Any) -> "AsyncClient":
-        """Return a new client with these options of `AsyncClient`. `async with` closes it. Raise as `check`."""
+        """Return a new `AsyncClient` with these options. `async with` closes it. Raises the errors of `check`."""
         self.check()
         return self._clients.new_async(self.endpoint, options)
 
     def check(self) -> None:
-        """Raise the `MeteoraError` with which the node has ended, such as `JoinRefused`. No restart follows one."""
+        """Raise the `MeteoraError` that the node exited with, such as `JoinRefused`. Such a node is not restarted."""
         self._startup().result()
         if self._closing.is_set():
             raise RuntimeError("this Node is closed: create a new one")
         self._claim.check()
 
     def close(self) -> None:
-        """Stop using the node. If it has no other user and does not linger, wait until it has ended."""
+        """Stop using the node. If it has no other user and does not linger, wait for it to exit."""
         try:
             self._clients.close()
         finally:
@@ -141,7 +141,7 @@ class Node:
                 self._claim.close_descriptors()  # A fork has no copy of the thread.
 
     def _startup(self) -> Future[Record]:
-        """Return the future of the start. Raise in a forked child, if no thread would complete it."""
+        """Return the startup future. Raise in a forked child if no thread would complete it."""
         if os.getpid() != self._owner and not self._started.done():
             raise RuntimeError("this Node was still starting when the process forked: create a new one")
         return self._started
@@ -165,7 +165,7 @@ class Node:
                 if failure is not None:
                     self._started.set_exception(failure)
         if self._claim.child is not None and self._claim.child.is_running:
-            self._claim.child.process.wait()  # A node that outlives this claim must not stay as a zombie.
+            self._claim.child.process.wait()  # Reap a node that outlives this claim, to avoid a zombie.
 
     def _supervise(self) -> None:
         failures = OnceLog(_log)

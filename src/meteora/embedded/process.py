@@ -1,4 +1,4 @@
-"""A server in a process of its own, and the command line of a node on this host."""
+"""Helpers for running servers as subprocesses on this host."""
 
 import os
 import signal
@@ -17,10 +17,10 @@ from meteora.clocks import monotonic
 LOOPBACK: Final = "127.0.0.1"
 
 START: Final = (sys.executable, "-m", "meteora", "start")
-"""The command `meteora start` of this Python."""
+"""The `meteora start` command for the current interpreter."""
 
 STOP_SECONDS: Final = 20.0
-"""Seconds for a server to stop: more than a leader needs to transfer its role."""
+"""Seconds for a server to stop: more than a leadership transfer takes."""
 
 POLL_SECONDS: Final = 0.02
 
@@ -31,7 +31,7 @@ class Process:
     def __init__(
         self, command: Sequence[str], log: Path | None, environment: Mapping[str, str] | None = None, **options: Any
     ) -> None:
-        """Start nothing. The output is appended to `log`; None: it is this process's. `options` are for `Popen`."""
+        """Prepare the command. Output is appended to `log`, or inherited if it is None. `options` go to `Popen`."""
         self.command = list(command)
         self.log = log
         self.environment = dict(neutral_environment() if environment is None else environment)
@@ -51,33 +51,33 @@ class Process:
 
     @property
     def process(self) -> subprocess.Popen[bytes]:
-        """The process of the latest start."""
+        """The most recently started process."""
         assert self._process is not None
         return self._process
 
     @property
     def is_running(self) -> bool:
-        """Whether the process was started and has not ended."""
+        """Whether the process was started and has not exited."""
         return self._process is not None and self._process.poll() is None
 
     @property
     def output(self) -> str:
-        """The log of all starts."""
+        """The contents of the log file, across restarts."""
         return self.log.read_text(errors="replace") if self.log and self.log.exists() else ""
 
     def kill(self) -> None:
-        """Send SIGKILL if the process runs, and wait until it has ended."""
+        """Send SIGKILL if the process is running, and wait for it to exit."""
         if self.is_running:
             self.process.kill()
             self.process.wait()
 
     def stop(self, number: signal.Signals = signal.SIGTERM, timeout_seconds: float = STOP_SECONDS) -> int:
-        """Send a signal, and return the exit status. Raise `subprocess.TimeoutExpired`."""
+        """Send a signal, and return the exit status. Raises `subprocess.TimeoutExpired` on timeout."""
         self.process.send_signal(number)
         return self.wait(timeout_seconds)
 
     def wait(self, timeout_seconds: float = STOP_SECONDS) -> int:
-        """Return the exit status when the process has ended. Raise `subprocess.TimeoutExpired`."""
+        """Wait for the process to exit, and return its status. Raises `subprocess.TimeoutExpired` on timeout."""
         return self.process.wait(timeout_seconds)
 
 
@@ -95,29 +95,29 @@ def stop_all(processes: Iterable[Process]) -> None:
 
 
 def neutral_environment() -> dict[str, str]:
-    """Return the environment without Meteora's settings, and without systemd's socket, which is this process's."""
+    """Return the environment without Meteora's settings and without this process's systemd notification socket."""
     return {name: value for name, value in os.environ.items() if not name.startswith(("METEORA_", "NOTIFY_SOCKET"))}
 
 
 def local_options(node_id: int, raft_port: int, kv_port: int, folder: Path, first_raft_port: int) -> list[str]:
-    """Return the options of one node of a cluster on the loopback. The first node founds it, and the others join."""
+    """Return the options for one node of a loopback cluster. The first node bootstraps, and the others join."""
     options = ["-i", str(node_id), "-a", LOOPBACK, "-r", str(raft_port), "-k", str(kv_port)]
     options += ["-d", str(folder / str(node_id) / "data")]
     return options if raft_port == first_raft_port else [*options, "-p", f"{LOOPBACK}:{first_raft_port}"]
 
 
 class ReservedPorts:
-    """Free ports that stay free for their servers, also while these are down.
+    """Ports that stay reserved for their servers, even while the servers are down.
 
-    A socket is bound to each port, and never listens. Linux then lets a server with SO_REUSEADDR listen there, but
-    gives the port to no program that asks for any free one.
+    A socket is bound to each port but never listens. Linux then lets a server with SO_REUSEADDR listen there, but does
+    not assign the port as an ephemeral port.
     """
 
     def __init__(self) -> None:
         self._releases: list[Callable[[], object]] = []
 
     def reserve(self) -> int:
-        """Return another port."""
+        """Reserve a free port and return it."""
         holder, owner = socket.socket(), os.getpid()
         # A forked child may have reused the descriptor's number.
         release = weakref.finalize(self, lambda: holder.close() if os.getpid() == owner else holder.detach())
@@ -133,7 +133,7 @@ class ReservedPorts:
 
 
 def wait_until(condition: Callable[[], object], what: str, timeout_seconds: float) -> float:
-    """Poll until `condition` holds, and return the seconds that this took. Raise `TimeoutError` with `what`."""
+    """Poll until `condition` holds, and return the elapsed seconds. Raises `TimeoutError`, which quotes `what`."""
     began_at = monotonic()
     while not condition():
         if monotonic() - began_at > timeout_seconds:

@@ -1,10 +1,10 @@
-"""A TCP proxy that is a bad line between real processes: slow, lossy, cut one way or both, or broken off.
+"""A TCP proxy that injects network faults: delay, packet loss, one-way or two-way partitions, and resets.
 
 Rules:
 
-- Data arrive complete and in order, as TCP promises: it sends lost packets again. So a
-  loss is a pause, as long as it takes TCP to find out, in which everything behind it waits, too.
-- A cut is silent. Data sent during a cut arrive when it ends, if the connection still exists.
+- Data arrives complete and in order, as TCP guarantees. Packet loss is therefore modelled as a retransmission delay,
+  which also holds up all later data.
+- A partition causes no error. Data sent during it arrives when it heals, if the connection still exists.
 """
 
 import asyncio
@@ -13,16 +13,16 @@ from random import Random
 from typing import Final
 
 RETRANSMISSION_SECONDS: Final = 0.2
-"""Linux waits for so long, at the least, before it sends again what nobody has acknowledged."""
+"""Linux's minimum TCP retransmission timeout, in seconds."""
 
 _PIECE_BYTES: Final = 64 * 1024
 
 
 class Proxy:
-    """One address that stands for another. Made, changed and closed on one event loop."""
+    """A proxy for one target address. It must be used on a single event loop."""
 
     def __init__(self, host: str, port: int, random: Random) -> None:
-        """Stands for the listener at `host` and `port`; `random` decides about delays and losses."""
+        """Create a proxy for the target at `host` and `port`. `random` determines delays and losses."""
         self._host = host
         self._port = port
         self._random = random
@@ -30,17 +30,17 @@ class Proxy:
         self._connections: set[asyncio.Task[None]] = set()
         self._there, self._back = asyncio.Event(), asyncio.Event()
         self.longest_delay_seconds = 0.0
-        """Each piece takes up to so long, and those behind it wait."""
+        """Maximum random delay per chunk, in seconds. Later chunks wait behind it."""
         self.loss = 0.0
-        """The chance, from 0 to 1, that a piece is lost at first."""
+        """Probability, from 0 to 1, that a transmission of a chunk is lost."""
         self.heal()
 
     async def listen(self, host: str, port: int) -> None:
-        """Be reached at `host` and `port`. Raises `OSError`."""
+        """Listen on `host` and `port`. Raises `OSError`."""
         self._server = await asyncio.start_server(self._serve, host, port, limit=_PIECE_BYTES)
 
     async def close(self) -> None:
-        """Break everything off, and listen no more."""
+        """Stop listening and abort all connections."""
         if self._server is not None:
             self._server.close()
         self.break_off()
@@ -48,36 +48,36 @@ class Proxy:
             await asyncio.wait(self._connections)
 
     def cut(self, *, there: bool = True, back: bool = True) -> None:
-        """Hold back what goes there, to the listener, or what comes back from it, or both."""
+        """Hold back traffic to the target (`there`), from the target (`back`), or both."""
         for is_cut, passes in ((there, self._there), (back, self._back)):
             if is_cut:
                 passes.clear()
 
     def heal(self) -> None:
-        """Let everything pass."""
+        """Resume traffic in both directions."""
         self._there.set()
         self._back.set()
 
     def break_off(self) -> None:
-        """End all connections that there are; both ends learn it."""
+        """Abort all current connections at both ends."""
         for connection in self._connections:
             connection.cancel()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        # A task that asyncio has made for this connection, and holds no reference to.
+        # asyncio created this task for the connection, and may hold no strong reference to it.
         task = asyncio.current_task()
         assert task is not None
         self._connections.add(task)
         try:
             await self._join(reader, writer)
         except (OSError, asyncio.CancelledError):
-            pass  # It is over: the other end is told by the end of its own connection.
+            pass  # The other end notices when its own connection is aborted.
         finally:
             self._connections.discard(task)
             writer.transport.abort()
 
     async def _join(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Forward both ways until one end has had enough."""
+        """Forward in both directions until either end closes."""
         far_reader, far_writer = await asyncio.open_connection(self._host, self._port, limit=_PIECE_BYTES)
         ways = [
             asyncio.ensure_future(self._forward(reader, far_writer, self._there)),

@@ -1,4 +1,4 @@
-"""One temporary node for many tests, each of which finds it empty."""
+"""A temporary node that many tests share, and that is emptied between them."""
 
 from contextlib import suppress
 
@@ -18,7 +18,7 @@ class ScratchNode:
         self.node = Node(kv_port=self._kv_port)
 
     def empty(self) -> None:
-        """Leave the node without keys, leases, users and roles. Emptying is much faster than starting another one."""
+        """Reset the node to no keys, leases, users or roles. Replace it only if necessary, which is much slower."""
         if not _empty(self.node):
             self.node.close()
             self.node = Node(kv_port=self._kv_port)
@@ -30,7 +30,7 @@ class ScratchNode:
 
 
 def _empty(node: Node) -> bool:
-    """Remove all leases and keys. Return False if a test has left the node with users, other members, or broken."""
+    """Remove all leases and keys. Return False if the node has users, roles or other members, or is broken."""
     # A node that has failed is not restarted. A node whose replacement has failed is closed.
     with suppress(MeteoraError, RuntimeError), node.client(timeout_seconds=TIMEOUT_SECONDS) as client:
         # The role root always exists.

@@ -1,12 +1,12 @@
-"""The parts of a node, started in order and stopped in the reverse.
+"""Startup and shutdown of a node's components, which stop in reverse order.
 
-1. The data directory is locked, and the start is planned: a node that may not start must touch nothing else.
-2. Certificates are read, and all ports are bound: if one is taken, nothing has been promised to anybody yet.
-3. The member gets its place in a cluster, and opens its disk (`meteora.server.local_member`).
-4. The node takes part; last, the ports begin to answer. In a swap they answer probes from step 3 on.
+1. Lock the data directory and plan the startup. A node that may not start must touch nothing else.
+2. Load the certificates and bind all ports, so that a port conflict is detected before any membership change.
+3. Join or bootstrap a cluster if necessary, and open the storage (`meteora.server.local_member`).
+4. Start Raft, and then serve on the ports. During an in-place migration, probes are served from step 3 on.
 
-On the way down a node first leaves the cluster, if it was told to, or hands over leadership; then nothing new is taken
-in; and the disk is closed when nobody can write to it any more.
+On shutdown, the node drains its client connections while it transfers leadership or, if so configured, leaves the
+cluster. It then stops its servers, and closes the storage after all writers have stopped.
 """
 
 import asyncio
@@ -49,25 +49,25 @@ from meteora.transport.interface import Identity, Inbox
 from meteora.transport.outgoing import GrpcTransport
 
 ADMISSION_SECONDS = 1.0
-"""Seconds after which a node counts as started while it waits for its peers. A refusal usually comes sooner."""
+"""Seconds after which a node that waits for its peers counts as started. A rejection usually arrives sooner."""
 
 GRACE_SECONDS = 1.0
-"""For requests that are being answered when the node stops. Those that are not by then are given up."""
+"""Seconds that in-flight requests have to finish at shutdown before they are aborted."""
 
 LAST_ANSWERS_SECONDS = 0.5
-"""For those that were given up to be told so."""
+"""Additional seconds for sending error responses to the aborted requests."""
 
 STANDARD_ERROR = 2
-"""Its descriptor: a node replaces `sys.stderr` by a stream that is never a terminal."""
+"""File descriptor of stderr. A node replaces `sys.stderr` with a stream that is never a terminal."""
 
 _log = get_logger("server")
 
 
 class Server:
-    """A whole node: disk, peers, services. Its attributes exist once it has started."""
+    """A complete node: storage, peer transport and services. `start` sets its attributes."""
 
     tls: NodeTls
-    """The TLS of its ports, with what was counted there."""
+    """TLS configuration and counters of the ports."""
     ports: Ports
     member: LocalMember
     _tasks: BackgroundTasks
@@ -83,10 +83,12 @@ class Server:
         on_ready: Callable[[], None] = lambda: None,
         damage: MeteoraError | None = None,
     ) -> None:
-        """`on_started` is called when the node serves, and earlier if its peers are slow to admit it.
+        """Create the server without starting it.
 
-        `on_ready` is called when the node serves; under `meteora etcd`, once it has also caught up with a leader.
-        With the `damage` that has ended its last run, the node sets its state aside and replaces its former self.
+        `on_started` is called when the node starts serving, and also earlier if its peers are slow to admit it.
+        `on_ready` is called when the node starts serving; under `meteora etcd`, once it has also caught up with a
+        leader. `damage` is the corruption error that ended the previous run. If it is given, the node sets its state
+        aside and replaces its previous instance.
         """
         self._config = config
         self._damage = damage
@@ -95,19 +97,19 @@ class Server:
         self._parts = AsyncExitStack()
         self._audit_log: AuditLog | None = None
         self._stopping_term: int | None = None
-        """The term in which the node was told to stop."""
+        """The term in which the shutdown began."""
         self._moved: DirectoryMoved | None = None
-        """The error if the path led elsewhere when the directory was closed."""
+        """The error to raise if the data directory had been moved by the time it was closed."""
 
     @property
     def node(self) -> Node:
-        """The node of its member."""
+        """The local member's node."""
         return self.member.node
 
     # Starting
 
     async def start(self) -> None:
-        """Start all parts. Raises a `MeteoraError` if one can't be; then, as when cancelled, none is left running."""
+        """Start all components, or raise a `MeteoraError`. A failure or cancellation leaves none running."""
         self._tasks = BackgroundTasks(self._parts)
         starting = asyncio.create_task(self._start())
         try:
@@ -271,18 +273,18 @@ class Server:
     # Stopping
 
     async def run_until(self, stopped: asyncio.Future[Any]) -> None:
-        """Serve until `stopped` is done, or the node was removed, or has failed."""
+        """Serve until `stopped` is done, or until the node is removed or fails."""
         await self.member.run_until(stopped)
 
     async def stop(self) -> bool:
-        """Stop all parts. True if the node is to be started again at once, to join anew after it had been removed.
+        """Stop all components. Return True if the node was removed while down and should restart to rejoin.
 
-        Raises what the node could not go on after, whenever that was, or `DataDirectoryError` if it had been removed
-        while it was down and was not told whom to join.
+        Raises the node's fatal error, if any, or `DataDirectoryError` if it was removed while down and has no
+        configured peers to rejoin through.
         """
         self._stopping_term = self.node.term
         await self._services.health.stop()
-        # At once: clients go to the other nodes while this one hands leadership over.
+        # Drain first, so that clients switch to other nodes during the leadership transfer.
         self.ports.kv.drain()
         try:
             removal = await self.member.step_back()
@@ -306,24 +308,24 @@ class Server:
             raise
 
     def _ensure_unmoved(self) -> None:
-        """Raise `DirectoryMoved` in the place of another error, after which the node might set a volume aside."""
+        """Raise any pending `DirectoryMoved`, because another error could make the node set a volume aside."""
         if self._moved is not None:
             raise self._moved from None
 
     async def _stop_answering(self) -> None:
-        """Take no more requests, and answer those that there are: at last, that they can't be finished.
+        """Stop accepting requests, and fail the in-flight ones that outlast the grace period.
 
-        This server stops first, because what it still answers needs the peers, and then the disk.
+        The KV server stops before the Raft server and the storage, because in-flight requests need both.
         """
-        # Watches and streams of keepalives end when they are told to, and never by themselves.
+        # Watch and keepalive streams stay open unless they are closed explicitly.
         self.node.watches.end()
         self._services.leases.end_streams()
         stopping = asyncio.create_task(self.ports.kv.stop(GRACE_SECONDS + LAST_ANSWERS_SECONDS))
         await asyncio.wait([stopping], timeout=GRACE_SECONDS)
         if self._stopping_term not in (None, self.node.term) and self.member.failure is None:
-            # A leader that stops at the same time may have chosen this node.
+            # A leader that is also shutting down may have transferred leadership to this node.
             await transfer(self.node)
-        # On the Raft port, too, some may be waiting for the node.
+        # This also fails the requests that are waiting on the Raft port.
         await self.node.stop()
         await stopping
         self._check_directory()  # The disk closes next.

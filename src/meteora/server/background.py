@@ -1,6 +1,6 @@
-"""The tasks that run beside a node's own.
+"""Supervision of a node's background tasks.
 
-Rule: no failure goes unseen. A failed task stops the node, or is logged and started again.
+No failure is silent: a failed task either stops the node, or is logged and restarted.
 """
 
 import asyncio
@@ -13,7 +13,7 @@ from meteora.observability.logs import get_logger
 
 FIRST_PAUSE_SECONDS: Final = 1.0
 MAX_PAUSE_SECONDS: Final = 60.0
-"""Seconds before a failed task starts again: doubles from the first to the longest."""
+"""Initial and maximum backoff in seconds before a failed task restarts. It doubles after each failure."""
 
 Work = Callable[[], Awaitable[object]]
 
@@ -24,17 +24,17 @@ class BackgroundTasks:
     """The background tasks of one run of a node."""
 
     def __init__(self, parts: AsyncExitStack) -> None:
-        """`parts` cancels each task before it closes the parts that are older than the task."""
+        """Use `parts` to cancel each task before the components created earlier are closed."""
         self._parts = parts
         self.failure: asyncio.Future[MeteoraError] = asyncio.get_running_loop().create_future()
-        """Gets the error of the first vital task that fails."""
+        """Resolves to the error of the first vital task that fails."""
 
     def run_vital(self, name: str, work: Work) -> None:
-        """Run work that the node can't do without."""
+        """Run a task whose failure stops the node."""
         self._own(self._stop_on_error(name, work))
 
     def run(self, name: str, work: Work) -> None:
-        """Run work, and start it again after each failure."""
+        """Run a task, and restart it after each failure."""
         self._own(_restart_on_error(name, work))
 
     def _own(self, work: Awaitable[None]) -> None:
@@ -61,7 +61,7 @@ async def _restart_on_error(name: str, work: Work) -> None:
     while True:
         try:
             await work()
-        except Exception as error:  # noqa: BLE001  the node goes on after any error
+        except Exception as error:  # noqa: BLE001  the node survives any error
             log = _log.error if isinstance(error, MeteoraError | OSError) else _log.exception
             log("task failed, restarting it", task=name, cause=error, after_seconds=pause_seconds)
         else:
@@ -71,6 +71,6 @@ async def _restart_on_error(name: str, work: Work) -> None:
 
 
 async def cancel(task: "asyncio.Future[None]") -> None:
-    """Cancel a task, and wait for its end."""
+    """Cancel a task and wait for it to finish."""
     task.cancel()
     await asyncio.wait([task])

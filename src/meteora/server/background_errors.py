@@ -1,4 +1,4 @@
-"""Failures of RocksDB in the background: it counts them, and reports one only to the next write that it can't take."""
+"""Monitoring of RocksDB's background errors, which it counts but reports only by failing a later write."""
 
 import asyncio
 from collections.abc import Callable
@@ -19,7 +19,7 @@ _log = get_logger("storage")
 
 
 async def monitor_background_errors(read_property: Callable[[str], int | None]) -> None:
-    """Log each failure, until cancelled. `read_property` takes the name of a property."""
+    """Log new background errors until cancelled. `read_property` reads a RocksDB property by name."""
     known = 0
     while True:
         count = read_property(COUNT_PROPERTY) or 0

@@ -1,9 +1,9 @@
-"""Notes of a running node in its data directory, for its next start.
+"""Facts that a running node records in its data directory for its next start.
 
-- The feature level of its cluster: an older release must not misread what is there.
-- A state that differs from that of the others, an old copy, or a claim by another cluster: no node may start with it.
-- The promises of its peers.
-- The removal of the node from its cluster, with the members that can admit it again.
+- The cluster's feature level, so that an older release does not misread the data.
+- Failures that must block a restart: a diverged state, a stale copy, or a claim by another cluster.
+- The peers' promises: the terms and indexes that they have acknowledged.
+- The node's removal from the cluster, with the addresses of the members that can readmit it.
 """
 
 import asyncio
@@ -19,13 +19,13 @@ from meteora.storage.promises_file import read_promises, write_promises
 from meteora.transport.interface import Promises
 
 NOTE_PROMISES_SECONDS: Final = 1.0
-"""Seconds between two notes of the peers' promises, while those grow."""
+"""Seconds between writes of the peers' promises, if they have changed."""
 
 _log = get_logger("server")
 
 
 async def keep_level_noted(node: Node, disk: NodeDisk) -> None:
-    """Note each feature level that the cluster reaches, until cancelled. Raises `DataDirectoryError`."""
+    """Persist each feature level that the cluster reaches, until cancelled. Raises `DataDirectoryError`."""
     directory = disk.directory
     while True:
         node.feature_level.raised.clear()
@@ -36,7 +36,7 @@ async def keep_level_noted(node: Node, disk: NodeDisk) -> None:
 
 
 class PromiseNotes:
-    """The promises of a node's peers in its data directory, by their instance ids."""
+    """The persisted promises (acknowledged term and indexes) of a node's peers, by instance id."""
 
     def __init__(self, disk: NodeDisk) -> None:
         self._disk = disk
@@ -44,13 +44,13 @@ class PromiseNotes:
         self.noted = {instance_id: Promises(*numbers) for instance_id, numbers in stored.items()}
 
     async def keep_current(self, node: Node) -> None:
-        """Note the promises as they grow, until cancelled. Raises `OSError`."""
+        """Persist the promises periodically, until cancelled. Raises `OSError`."""
         while True:
             await asyncio.sleep(NOTE_PROMISES_SECONDS)
             await self._note(node)
 
     async def note_last(self, node: Node) -> None:
-        """Note the promises that a stopping node knows. Log a warning if the disk refuses that."""
+        """Persist the promises at shutdown. Log a warning if the write fails."""
         try:
             await self._note(node)
         except OSError as error:
@@ -67,7 +67,7 @@ class PromiseNotes:
 
 
 def note_failure(directory: DataDirectory, failed: "asyncio.Future[None]") -> None:
-    """Note a failure that a restart must not undo. Do it at once, however the process ends after that."""
+    """Persist a failure that must survive a restart. The write is synchronous, in case the process dies."""
     failure = None if failed.cancelled() else failed.exception()
     try:
         if isinstance(failure, StateDiverged):
@@ -79,7 +79,7 @@ def note_failure(directory: DataDirectory, failed: "asyncio.Future[None]") -> No
 
 
 def note_removal(node: Node, directory: DataDirectory) -> Removal | None:
-    """Note that the node is no longer a member, and return how that came about; None if it is one."""
+    """Persist the node's removal and return its kind, or return None if the node was not removed."""
     if not node.removed.done():
         return None
     peers = [

@@ -1,7 +1,7 @@
-"""Stop a node whose path no longer leads to its data directory.
+"""A monitor that stops the node if its data directory is moved or replaced.
 
-The node's own files are safe, because it reaches them through the open directory. But its next start would find other
-data than it has acknowledged, and a second process could run on the path.
+The node's files are safe, because it accesses them through an open directory descriptor. But a restart would not find
+the acknowledged data, and a second process could start on the same path.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ _log = get_logger("server")
 
 
 async def watch_directory(disk: NodeDisk) -> None:
-    """Raise `DirectoryMoved` once the path leads elsewhere."""
+    """Raise `DirectoryMoved` once the path no longer refers to the open data directory."""
     while True:
         await asyncio.sleep(CHECK_SECONDS)
         if moved := await disk.run(check_directory, disk):
@@ -27,9 +27,9 @@ async def watch_directory(disk: NodeDisk) -> None:
 
 
 def check_directory(disk: NodeDisk) -> DirectoryMoved | None:
-    """Return the error if the path leads elsewhere. Blocks.
+    """Return an error if the path no longer refers to the open data directory. Blocks.
 
-    On a host without /proc, end the process at once instead: an orderly stop would write to that path.
+    On a host without /proc, exit immediately instead, because a graceful shutdown would write to that path.
     """
     lock = disk.directory.lock
     try:

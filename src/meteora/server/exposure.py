@@ -1,4 +1,4 @@
-"""Warnings at the start of a node whose keys are open to the network."""
+"""Startup warnings about ports that allow unauthenticated access from the network."""
 
 import ipaddress
 import math
@@ -14,7 +14,7 @@ _log = get_logger("server")
 
 
 async def warn_of_open_ports(config: NodeConfig, node: Node) -> None:
-    """Log each port that asks other hosts for neither a certificate nor a login."""
+    """Warn about each port that other hosts can use without a certificate or a login."""
     if at := _open(config.peer_listeners, has_ca=config.peer_trusted_ca_file is not None):
         _log.warning(
             "anyone who can reach the Raft port can act as a member: set --peer-trusted-ca-file, firewall the port, "
@@ -36,7 +36,7 @@ async def warn_of_open_ports(config: NodeConfig, node: Node) -> None:
 
 
 def _open(urls: Iterable[Url], *, has_ca: bool) -> str:
-    """Return the addresses that other hosts can use without a certificate, with commas between them."""
+    """Return the comma-separated addresses that other hosts can use without a certificate."""
     return ",".join(str(url.address) for url in urls if not (url.is_tls and has_ca) and not _is_local(url.address))
 
 

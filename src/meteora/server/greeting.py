@@ -1,4 +1,4 @@
-"""The last lines of a start on a terminal: the node is ready, its address, its page, and a command to try."""
+"""The startup banner on a terminal: the node's address, its status page, and a command to try."""
 
 import asyncio
 import shlex
@@ -15,24 +15,24 @@ from meteora.node import Node
 
 CHECK_SECONDS: Final = 0.1
 LEVEL_CHECKS: Final = 20
-"""Checks after which a node stops waiting for its feature level: an earlier member keeps that low."""
+"""Maximum checks for this release's feature level, which an older member can keep the cluster from reaching."""
 
 _DEFAULT: Final = Url(Address("127.0.0.1", DEFAULT_KV_PORT))
-"""The node that commands use without `-a`."""
+"""The endpoint that commands use without `-a`."""
 
 _LOOPBACK: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
 
 async def greet(config: NodeConfig, node: Node, noted_level: Callable[[], int], ports: Mapping[Address, int]) -> None:
-    """Write the lines to stderr once the node serves, and has logged its start.
+    """Write the banner to stderr once the node is serving and has logged its startup.
 
-    `noted_level` returns the feature level of the data directory. `ports`: see `RpcServer.ports`.
+    `noted_level` returns the feature level of the data directory. For `ports`, see `RpcServer.ports`.
     """
     if not await node.opening.catch_up():
         return
     for _ in range(LEVEL_CHECKS):
         is_noted = noted_level() >= OWN_RELEASE.level
-        # The log's line about the level follows the note.
+        # The level is logged after it is persisted, so wait for that log line.
         await asyncio.sleep(CHECK_SECONDS)
         if is_noted:
             break
@@ -41,7 +41,7 @@ async def greet(config: NodeConfig, node: Node, noted_level: Callable[[], int], 
 
 
 def greeting(config: NodeConfig, node_id: int, ports: Mapping[Address, int], *, has_auth: bool) -> str:
-    """Return the lines, with the addresses that work on this host."""
+    """Return the banner, with addresses that work on this host."""
     clients = _local(config.client_listeners, ports)
     page = None if config.no_http_api else _local(config.http_listeners or config.client_listeners, ports)
     rows = {
@@ -54,7 +54,7 @@ def greeting(config: NodeConfig, node_id: int, ports: Mapping[Address, int], *, 
 
 
 def _local(listeners: Sequence[Url], ports: Mapping[Address, int]) -> Url | None:
-    """Return the first listener that is no Unix socket, as a client on this host names it."""
+    """Return the URL of the first TCP listener for a client on this host."""
     for address, is_tls in listeners:
         if not address.is_unix:
             return Url(Address(_LOOPBACK.get(address.host, address.host), ports[address]), is_tls)
@@ -66,7 +66,7 @@ def _endpoint(url: Url) -> str:
 
 
 def _command(config: NodeConfig, url: Url, *, has_auth: bool) -> str:
-    # `make start` runs the program of an environment that is not activated.
+    # `make start` runs the program from a virtual environment without activating it.
     is_off_path = sys.argv[0].endswith("/meteora") and not shutil.which("meteora")
     words = [sys.argv[0] if is_off_path else "meteora", "put", "greeting", "hello"]
     if url != _DEFAULT:

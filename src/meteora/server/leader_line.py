@@ -15,7 +15,7 @@ from meteora.server.requests.gate import AUTHORIZATION_KEY
 from meteora.transport.dialler import Dialler
 
 LOOK_SECONDS: Final = 0.05
-"""Seconds between two checks for a new leader, while a response is due."""
+"""Seconds between checks for a leader change while a call is in flight."""
 
 _T = TypeVar("_T")
 
@@ -37,7 +37,7 @@ async def while_it_leads(node: Node, call: Awaitable[_T]) -> _T:
 
 
 class LeaderLine:
-    """A connection for one call at a time, which stays open while the same node leads. Calls raise `RequestError`."""
+    """A reusable connection to the current leader, for one call at a time. Calls raise `RequestError`."""
 
     def __init__(self, dialler: Dialler, authorization: Callable[[], str]) -> None:
         """`authorization` proves to the leader that this node is a member."""
@@ -48,11 +48,11 @@ class LeaderLine:
         self._stub: object = None
 
     async def leases(self, address: str, request: peer_pb2.LeasesReq, timeout_seconds: float) -> peer_pb2.LeasesReply:
-        """Ask the leader at a Raft address about leases."""
+        """Send lease renewals and TTL queries to the leader at a Raft address."""
         return cast("peer_pb2.LeasesReply", await self._call("Leases", address, request, timeout_seconds))
 
     async def users_turn(self, address: str, request: peer_pb2.UsersTurnReq, timeout_seconds: float) -> None:
-        """Take or end a turn. Raises `ChangeRefused` if the leader's release has no turns."""
+        """Acquire or release the lock for user and role changes. Raises `ChangeRefused` if the leader is too old."""
         await self._call("UsersTurn", address, request, timeout_seconds)
 
     async def _call(self, method: str, address: str, request: object, timeout_seconds: float) -> Any:
@@ -67,12 +67,12 @@ class LeaderLine:
         try:
             return await call(request, timeout=timeout_seconds, metadata=metadata)
         except grpc.aio.AioRpcError as failure:
-            # The connection may be the reason.
+            # The connection may be broken, so reconnect on the next call.
             await self.close()
             raise error_of(failure, f"request to the leader at {address} failed") from failure
 
     async def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         channel, self._channel = self._channel, None
         if channel is not None:
             await channel.close()

@@ -1,11 +1,11 @@
-"""Asks the leader about leases, from any node: all requests that wait go in one message.
+"""Batching of lease renewals and TTL queries from any node to the leader.
 
-There is one message under way at a time, in which clients take turns. A request whose answer is not decided, or got
-lost, goes again until its deadline: renewing a lease twice does no harm. So no lease that is about to end holds up the
-others. A message goes again as soon as the leader changes: a silent one would keep it until its timeout.
+One batch is in flight at a time, and clients share it fairly. A request with an undecided or lost response is retried
+until its deadline, which is safe because renewing twice is harmless. A lease that is about to expire therefore does not
+delay the others. A leader change triggers a retry, so an unresponsive leader cannot hold a batch until its timeout.
 
-Each message costs a round. So routine renewals that closely follow a message are gathered for the next one. No request
-joins a message that has left: its round must begin after its arrival.
+Each batch costs a quorum round, so routine renewals that arrive shortly after a batch wait for the next one. A request
+never joins a batch in flight, because its round must start after it arrived.
 """
 
 import asyncio
@@ -20,32 +20,32 @@ from meteora.pb import peer_pb2
 from meteora.server.leader_line import while_it_leads
 
 MAX_WAITING: Final = 200_000
-"""Requests that may wait: twice as many leases as a cluster is expected to have."""
+"""Limit on pending requests: twice the number of leases that a cluster is expected to have."""
 
 MAX_IN_MESSAGE: Final = 2_000
-"""Leases in one message: some milliseconds of work for the leader."""
+"""Number of leases at which a batch is full: a few milliseconds of work for the leader."""
 
 GATHER_SECONDS: Final = 0.05
-"""Time after a message in which routine renewals wait for the next one."""
+"""Seconds after sending a batch during which routine renewals wait for the next one."""
 
 MAX_GATHERED: Final = 32
-"""Renewals that are worth a round without further waiting."""
+"""Maximum number of delayed renewals. One more sends the batch immediately."""
 
 PAUSE_SECONDS: Final = 0.02
-"""Before a request goes again."""
+"""Seconds before a request is retried."""
 
 ATTEMPT_SECONDS: Final = 2.0
-"""For an answer of the leader. After that, another node may lead."""
+"""Seconds to wait for the leader's response. After that, the leader may have changed."""
 
 USERS_CHANGED: Final = -3
-"""In place of a time: the lease was not renewed, because its caller may have lost a right."""
+"""Sentinel TTL: the lease was not renewed, because the caller may have lost a permission."""
 
 Ask = Callable[[str, peer_pb2.LeasesReq, float], Awaitable[peer_pb2.LeasesReply]]
 """Sends a request to the leader at a Raft address, with a timeout in seconds. Raises `RequestError`."""
 
 
 class _Waiting:
-    """A request that waits for its answer: the renewal of one lease, or a question about several."""
+    """A pending request: the renewal of one lease, or a TTL query for several."""
 
     def __init__(
         self, leases: Sequence[int], is_renewed: bool, deadline: float, answer: asyncio.Future[Any], client: Client
@@ -56,11 +56,11 @@ class _Waiting:
         self.answer = answer
         self.client = client
         self.users_revision: int | None = None
-        """The revision of users at which alone the leader may renew the lease; None: at any."""
+        """The auth revision that the leader must have to renew the lease, or None for any revision."""
 
 
 class LeaseRequests:
-    """The questions of one node about leases. Deadlines are in the event loop's time, in seconds."""
+    """The pending lease requests of one node. Deadlines are in seconds on the event loop's clock."""
 
     def __init__(self, node: Node, ask: Ask) -> None:
         self._node = node
@@ -69,38 +69,38 @@ class LeaseRequests:
         self._waiting: FairQueue[_Waiting] = FairQueue(lambda each: (each.client, len(each.leases)))
         self._held = Holdings(lambda: [(each.client, 1) for each in self._waiting.items()])
         self._later = 0
-        """Requests that pause."""
+        """Number of requests that are waiting for a retry."""
         self._gathered: list[_Waiting] = []
         self._gathers_until = 0.0
         self._timer: asyncio.TimerHandle | None = None
-        """Sends the gathered renewals."""
+        """Timer that sends the delayed renewals."""
         self._task: asyncio.Task[None] | None = None
         self._is_closed = False
 
     def renew(
         self, lease: int, deadline: float, client: Client = None, is_routine: bool = False
     ) -> asyncio.Future[int]:
-        """Let a lease begin again. Return its whole time in seconds; 0 if there is no such lease.
+        """Renew a lease. The future resolves to its full TTL in seconds, or 0 if the lease does not exist.
 
-        `is_routine`: the owner renews by a timer, so the answer may take `GATHER_SECONDS` longer.
-        Raises `Overloaded`; the future also `NotApplied` if no leader answers in time.
+        `is_routine` marks a periodic renewal, which may be delayed by up to `GATHER_SECONDS`. Raises `Overloaded`, or
+        `NotApplied` after `close`. The future fails with a `RequestError` if no leader responds in time.
         """
         return self._add(_Waiting((lease,), True, deadline, self._loop.create_future(), client), is_routine)
 
     def renew_unchecked(
         self, lease: int, deadline: float, client: Client, is_routine: bool = False
     ) -> asyncio.Future[int]:
-        """Do the same for a caller that only this node's present users allow it. The result may be `USERS_CHANGED`."""
+        """Renew a lease for a caller authorized by possibly stale local users. The result may be `USERS_CHANGED`."""
         request = _Waiting((lease,), True, deadline, self._loop.create_future(), client)
         request.users_revision = self._node.users.revision
         return self._add(request, is_routine)
 
     def remaining(self, leases: Sequence[int], deadline: float, client: Client = None) -> asyncio.Future[list[int]]:
-        """Return the remaining times of 1 to `MAX_IN_MESSAGE` leases; -1 for an unknown one. Raises as `renew`."""
+        """Query the remaining TTLs of 1 to `MAX_IN_MESSAGE` leases (-1 if not found). Fails like `renew`."""
         return self._add(_Waiting(leases, False, deadline, self._loop.create_future(), client), False)
 
     async def close(self) -> None:
-        """Answer all that wait: the node stops."""
+        """Fail all pending requests at shutdown."""
         self._is_closed = True
         self._queue_gathered()
         if self._task is not None:
@@ -155,7 +155,7 @@ class LeaseRequests:
             self._task = None
 
     def _take(self) -> list[_Waiting]:
-        """Take the requests of one message: up to the one that fills it."""
+        """Dequeue the requests for one batch, up to and including the one that fills it."""
         taken, leases = [], 0
         for each in self._waiting.in_order():
             taken.append(each)
@@ -187,7 +187,7 @@ class LeaseRequests:
             )
 
     async def _answers(self, asked: list[_Waiting]) -> list[tuple[_Waiting, int | list[int]]]:
-        """Return each request with its answer, or with `UNDECIDED`. Raises `RequestError`."""
+        """Return each request with its result or `UNDECIDED`. Raises `RequestError`."""
         revision = self._node.users.revision
         checked = [each for each in asked if each.is_renewed and each.users_revision is None]
         unchecked = [each for each in asked if each.users_revision == revision]
@@ -199,7 +199,7 @@ class LeaseRequests:
         reply = await self._reply_to(request)
         renewed = checked + unchecked
         if unchecked and len(reply.ttl_seconds) == len(checked):
-            # The leader has other users, or is of a release that compares none.
+            # The leader has a different auth revision, or runs a release that does not compare it.
             await self._node.rights.confirm(self._loop.time() + ATTEMPT_SECONDS, None)
             if self._node.users.revision == revision:
                 reply = await self._reply_to(peer_pb2.LeasesReq(renewed=_ids(renewed), asked=_ids(others)))
@@ -227,13 +227,13 @@ class LeaseRequests:
         return await while_it_leads(node, self._ask(leader, request, ATTEMPT_SECONDS))
 
     def _try_again(self, asked: Sequence[_Waiting], error: RequestError) -> None:
-        """Send requests again after a pause; answer those with `error` whose deadline is over."""
+        """Retry requests after a delay. Fail them with `error` if their deadline comes first, or after `close`."""
         now = self._loop.time()
         asked = [each for each in asked if not each.answer.done()]
         late = [each for each in asked if self._is_closed or each.deadline <= now + PAUSE_SECONDS]
         for each in late:
             each.answer.set_exception(error)
-            # A caller may have gone: then nobody reads the error, and asyncio would log it.
+            # Mark the exception as retrieved, or asyncio would log it if the caller has gone.
             each.answer.exception()
         kept = [each for each in asked if not each.answer.done()]
         if kept:
@@ -249,9 +249,9 @@ class LeaseRequests:
 
 
 async def answer_as_leader(node: Node, request: peer_pb2.LeasesReq, deadline: float) -> peer_pb2.LeasesReply:
-    """Renew leases and tell their times. Raises as `Leases.answer`.
+    """Renew leases and return their TTLs. Raises the same errors as `Leases.answer`.
 
-    The leader compares the revisions of the users, so that a follower whose log lags need not catch up for a renewal.
+    The leader compares auth revisions, so that a lagging follower need not catch up before a renewal.
     """
     renewed = list(request.renewed)
     if request.unchecked and await node.rights.have_revision(request.users_revision, deadline):

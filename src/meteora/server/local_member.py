@@ -1,11 +1,11 @@
-"""This process's member of the cluster: its start, its `Node`, and the tasks beside that. It has no ports or services.
+"""The local cluster member: its startup, its `Node` and its background tasks, without ports or services.
 
-The product (`meteora.server.assembly`) and the simulation both call these steps, in this order:
+The server (`meteora.server.assembly`) and the simulation both call these steps, in this order:
 
-1. `open`: the directory gets a place in a cluster, and the disk is opened. The Raft port must be closed.
-2. `begin`: the node takes part. The caller opens the Raft port next.
-3. `wait_until_it_may_serve`. The caller opens the KV port next.
-4. `step_back`: the node leaves the cluster, or transfers its role. The caller then closes the parts.
+1. `open` joins or bootstraps a cluster if necessary, and opens the storage. The Raft port must be closed.
+2. `begin` starts the node. The caller then opens the Raft port.
+3. `wait_until_it_may_serve`. The caller then opens the KV port.
+4. `step_back` leaves the cluster or transfers leadership. The caller then closes the components.
 """
 
 import asyncio
@@ -39,14 +39,14 @@ from meteora.server.start.steps import Start
 from meteora.transport.interface import Identity, Transport
 
 READ_BYTES: Final = 128 << 20
-"""Bytes of the values that are read from the disk together, if all of them are as long as they may be."""
+"""Bytes in one batch of disk reads if every value has the maximum size."""
 
 
 class LocalMember:
     """One run of a member. Its attributes exist once `open` has returned."""
 
     identity: Identity
-    """The member, as it introduces itself to its peers."""
+    """The identity that the member presents to its peers."""
     node: Node
     gate: Gate
     cluster: Cluster
@@ -58,9 +58,9 @@ class LocalMember:
     def __init__(
         self, config: NodeConfig, start: Start, host: Host, parts: AsyncExitStack, tasks: BackgroundTasks
     ) -> None:
-        """`parts` stops all that this member starts."""
+        """Create the member. Closing `parts` stops everything that it starts."""
         self.config = config
-        """After `open`, the settings have the node's id."""
+        """The configuration, which includes the assigned node id after `open`."""
         self._start = start
         self._disk = start.disk
         self._directory = start.disk.directory
@@ -69,7 +69,7 @@ class LocalMember:
         self.tasks = tasks
 
     async def open(self) -> None:
-        """Become a member if the directory is none, and make the node, which does nothing yet."""
+        """Join or bootstrap a cluster if necessary, and create the node without starting it."""
         given, host, swap = self.config, self._host, self._start.swap
         stored = await self._start.run(given, host)
         config = self.config = replace(swap.amended(given), node_id=stored.node_id)
@@ -78,7 +78,7 @@ class LocalMember:
             stored.cluster_id, stored.node_id, stored.instance_id, config.raft_address, host.release, run_id
         )
         self._promise_notes = PromiseNotes(self._disk)
-        # Before the settings: it may mark the member as new.
+        # Open the disk before building the settings, because this may mark the member as catching up.
         log, state_machine, snapshots = await self._disk.open(self._parts)
         self._flush_state = state_machine.database.flush
         settings = self._settings(is_founder=stored.founder, is_id_given=given.node_id != ANY_NODE_ID)
@@ -146,7 +146,7 @@ class LocalMember:
         return True
 
     def begin(self) -> None:
-        """Let the node take part, and start the tasks beside it."""
+        """Start the node and its background tasks."""
         node, tasks = self.node, self.tasks
         node.failed.add_done_callback(partial(note_failure, self._directory))
         tasks.failure.add_done_callback(lambda failure: node.fail(failure.result()))
@@ -172,38 +172,41 @@ class LocalMember:
 
     @property
     def join_request(self) -> peer_pb2.JoinReq:
-        """The member's name and addresses, as its settings have them."""
+        """A join request with the member's configured name and addresses."""
         return join_request(self.config, self.identity.instance_id, self._host.release)
 
     async def wait_until_it_may_serve(self) -> None:
-        """Wait for the end of a swap, and for the member's record. Raise `DataDirectoryError` for a second cluster."""
+        """Wait for any in-place migration to finish and, in a single-member cluster, for the member record.
+
+        Raises `DataDirectoryError` if a configured peer of a sole member belongs to a second cluster.
+        """
         await self._start.swap.wait_for_majority(self.node)
         await ensure_only_cluster(self.config, self._directory, self.node, self._host.dialler)
         await wait_for_own_record(self.node, member_of(self.join_request))
 
     async def run_until(self, stopped: asyncio.Future[Any]) -> None:
-        """Wait until `stopped` is done, or the node was removed, or has failed."""
+        """Wait until `stopped` is done, or until the node is removed or fails."""
         await asyncio.wait((stopped, self.node.failed, self.node.removed), return_when=asyncio.FIRST_COMPLETED)
 
     async def step_back(self) -> Removal | None:
-        """Leave the cluster, or transfer the leader's role. Return how the node was removed; None if it is a member."""
+        """Leave the cluster or transfer leadership. Return the kind of removal, or None if still a member."""
         await leave_or_transfer(self.node, self.cluster, leaves=self.config.enable_auto_leaving)
         return note_removal(self.node, self._directory)
 
     @property
     def failure(self) -> BaseException | None:
-        """The error that has stopped the node."""
+        """The error that stopped the node, if any."""
         failed = self.node.failed
         return failed.exception() if failed.done() and not failed.cancelled() else None
 
 
 DAMAGES: Final = (Corruption, DirectoryDamaged, StateDiverged)
-"""The errors after which a data directory is of no more use to its cluster."""
+"""Errors that make a data directory unusable for its cluster."""
 
 
 def damage_to_repair(config: NodeConfig, error: BaseException) -> MeteoraError | None:
-    """Return the damage with which the node starts again to replace itself; None if it stops after this error."""
+    """Return the corruption error to restart with under `--auto-replace`, or None if the node must stop."""
     if isinstance(error, DAMAGES) and config.auto_replace and config.peers_to_ask:
-        # The traceback would keep all of the last run in memory.
+        # Copy the error, because its traceback would keep the previous run's objects in memory.
         return type(error)(str(error))
     return None

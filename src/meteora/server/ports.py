@@ -1,4 +1,4 @@
-"""The servers of a node's ports, with their limits: for clients, for peers, and for metrics."""
+"""The client, peer and metrics servers of a node, and their limits."""
 
 import asyncio
 from collections.abc import AsyncIterator, Sequence
@@ -20,26 +20,29 @@ from meteora.tls import IncomingTls
 from meteora.web import WebApplication
 
 MESSAGE_OVERHEAD_BYTES = 448 * 1024
-"""Beside key and value in a request: generous, so that what is a little too long gets our error and not the host's."""
+"""Bytes allowed in a request besides key and value. Generous, so that a slightly oversized request gets the service's
+error rather than the gRPC server's.
+"""
 
 MAX_PEER_MESSAGE_BYTES = 64 << 20
-"""A batch between peers: several appends, of which one may hold a single entry of the largest size."""
+"""Maximum size of a peer batch: several appends, one of which may hold an entry of the maximum size."""
 
 RAFT_BOUNDS = Bounds(max_connections=256, max_requests=4_096, max_held_bytes=4 * MAX_PEER_MESSAGE_BYTES)
-"""Limits of the Raft port: each peer has two connections or three, and other programs have few. Clients of the KV port
-don't count for them."""
+"""Limits of the Raft port, independent of the KV port's. Each peer needs two or three connections, and other programs
+need few.
+"""
 
 METRICS_BOUNDS = Bounds(max_connections=128, max_requests=128, max_held_bytes=16 << 20)
-"""Of the port of `--metrics-address`: a few scrapers and probes, each with a connection or two."""
+"""Limits of the `--metrics-address` port: a few scrapers and probes, each with one or two connections."""
 
 STREAM_GRACE_SECONDS = 0.1
-"""For the requests on the Raft port when the node stops. The peers' streams don't end by themselves."""
+"""Shutdown grace period on the Raft port, in seconds. Short, because peer streams never finish on their own."""
 
 _log = get_logger("server")
 
 
 class Ports:
-    """The bound ports of one node. No server answers before it is started."""
+    """The bound ports of one node. Each server must be started separately."""
 
     def __init__(self, config: NodeConfig, tls: NodeTls, parts: AsyncExitStack) -> None:
         """Bind all ports; `parts` frees them. Raises `AddressInUse`."""
@@ -60,7 +63,7 @@ class Ports:
             refusal_metadata=NOT_APPLIED_METADATA,
         )
         self.metrics = self._metrics_server()
-        """The server for scrapers and probes without a certificate; None if there is none."""
+        """The separate server for metrics and probes, or None if none is configured."""
         for server in (self.raft, self.kv, self.metrics):
             if server is not None:
                 parts.push_async_callback(server.stop, 0.0)
@@ -68,16 +71,16 @@ class Ports:
 
     @property
     def client_port(self) -> int:
-        """The port that the system has chosen for clients, or else one that they use; 0 without any."""
+        """A bound TCP client port, preferring one that the OS assigned, or 0 if there is none."""
         addresses = [url.address for url in self._config.client_listeners if not url.address.is_unix]
         return self.kv.ports[min(addresses, key=lambda address: address.port)] if addresses else 0
 
     @asynccontextmanager
     async def reception(self, newcomer: Newcomer) -> AsyncIterator[None]:
-        """Let a node that is in no cluster answer others at the Raft port."""
+        """Serve `newcomer` on the Raft port while the node is not yet a member."""
         await self.raft.stop(0.0)
         reception = self._raft_server()
-        add_PeerServiceServicer_to_server(newcomer, reception)  # type: ignore[arg-type]  # it registers handlers alone
+        add_PeerServiceServicer_to_server(newcomer, reception)  # type: ignore[arg-type]  # only registers handlers
         if newcomer.pages is not None:
             reception.serve_web(newcomer.pages, serves_calls=False)
         try:
@@ -89,16 +92,16 @@ class Ports:
 
     @asynccontextmanager
     async def only_probes(self, probes: WebApplication) -> AsyncIterator[None]:
-        """Answer probes at the ports for clients and metrics, before their own servers start.
+        """Serve only probes on the client and metrics ports, before the real servers start.
 
-        A gRPC client must get no connection: it would send this node a share of its calls, while etcd still serves.
+        gRPC clients must fail to connect, or they would balance calls to this node while etcd is still serving.
         """
         config = self._config
         listeners = {
             self.kv: (*config.client_listeners, *config.http_listeners),
             self.metrics: config.metrics_listeners,
         }
-        # A port that the system has chosen would be lost, and no probe knows it.
+        # Skip ports that the OS assigned: rebinding would lose them, and no probe knows them.
         lent = [
             server
             for server, urls in listeners.items()
@@ -131,7 +134,7 @@ class Ports:
         urls, of_clients = self._config.metrics_listeners, self._tls.kv
         if not urls:
             return None
-        # The handshakes of each server count for its own limits.
+        # A separate instance, so that each server has its own handshake limits.
         tls = of_clients and IncomingTls(
             of_clients.certificates, service="metrics", allowed_names=of_clients.allowed_names
         )

@@ -1,4 +1,4 @@
-"""From the settings of a node to the TLS of its two ports."""
+"""TLS setup for the KV and Raft ports from a node's configuration."""
 
 import socket
 from collections.abc import Iterator
@@ -17,13 +17,13 @@ from meteora.tls.self_signed import self_signed_files
 _LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
 
 _SPOKEN_ON_KV = (HTTP2, HTTP1)
-"""gRPC's the first: a client that speaks both loses nothing by it."""
+"""ALPN protocols of the KV port. HTTP/2 comes first, because it carries both gRPC and plain HTTP."""
 
 _log = get_logger("tls")
 
 
 class NodeTls(NamedTuple):
-    """The TLS of a node's ports; None for a port without it."""
+    """The TLS configuration of a node. A field is None where TLS is off."""
 
     kv: IncomingTls | None = None
     raft: IncomingTls | None = None
@@ -31,12 +31,12 @@ class NodeTls(NamedTuple):
 
     @property
     def certificates(self) -> Iterator[Certificates]:
-        """Their `keep_current` has to run."""
+        """The certificates of both ports. The caller must run `keep_current` on each."""
         return (incoming.certificates for incoming in (self.kv, self.raft) if incoming is not None)
 
 
 def open_tls(config: NodeConfig, data_directory: Path) -> NodeTls:
-    """Reads the certificates, and makes those that the node is to make; blocks.
+    """Load the certificates, generating self-signed ones if so configured. Blocks.
 
     Raises `ConfigurationError` or `DataDirectoryError`.
     """
@@ -66,7 +66,7 @@ def open_tls(config: NodeConfig, data_directory: Path) -> NodeTls:
 
 
 def for_http1(config: NodeConfig, kv: IncomingTls) -> IncomingTls:
-    """Return the TLS of the KV port without its offer of HTTP/2; blocks. Raises `ConfigurationError`."""
+    """Return the KV port's TLS configuration without HTTP/2 in ALPN. Blocks. Raises `ConfigurationError`."""
     certificates = Certificates(kv.certificates.files, alpn=(HTTP1,), restrictions=_restrictions(config))
     return IncomingTls(certificates, service="kv", allowed_names=kv.allowed_names)
 

@@ -1,1 +1,1 @@
-"""The activity of clients on a node. Each request leaves a `record`, which the logs and `meteora top` read."""
+"""Client activity on a node. Each request produces a `record` for the logs and `meteora top`."""

@@ -1,12 +1,12 @@
-"""The audit log: a line of JSON for each write and administrative call, when it ends.
+"""The audit log: one JSON line for each completed write or administrative call.
 
-docs/reference/audit-log.md has the fields.
+See docs/reference/audit-log.md for the fields.
 
 Rules:
 
-- A line has only those fields of a message that `_SHOWN` lists. So a new field stays out until somebody adds it.
-- Refused calls never displace applied ones, because anybody can make them. Their lines are short, have a limited rate,
-  and take only spare room in the queue and on the disk. The log counts the others.
+- Only the message fields in the allowlist `_SHOWN` are logged, so new fields are omitted by default.
+- Refused calls never displace applied ones, because anyone can send them. Their lines are truncated and rate-limited,
+  and use only spare queue and disk space. Omitted lines are counted.
 """
 
 import asyncio
@@ -27,24 +27,24 @@ from meteora.server.requests.etcd_errors import EtcdError
 from meteora.state.users import Users
 
 FLUSH_SECONDS: Final = 0.02
-"""Seconds that lines are collected for one write: waking the thread costs more than many lines."""
+"""Seconds to buffer lines before a write, because waking the writer thread costs more than many lines."""
 
 FLUSH_CHARACTERS: Final = 1 << 20
 
 MAX_CALLERS: Final = 10_000
-"""Beginnings of lines in the cache. With more, all are made again."""
+"""Maximum entries in the cache of formatted caller fields. A full cache is cleared."""
 
 REFUSED_SECONDS: Final = 10.0
 REFUSED_CHARACTERS: Final = 1 << 20
-"""Characters that the lines of refused calls may have in that time, some 5,000 lines."""
+"""Rate limit for refused calls, in characters per `REFUSED_SECONDS`: about 5,000 lines."""
 
 REFUSED_KEYS: Final = 8
 REFUSED_KEY_BYTES: Final = 256
 REFUSED_MESSAGE_CHARACTERS: Final = 2_048
-"""Limits on the parts of such a line."""
+"""Truncation limits for the line of a refused call."""
 
 _IN_HEX: Final = frozenset({"ID", "lease", "memberID", "targetID"})
-"""Ids that etcdctl shows in hexadecimal. As numbers, they would lose digits in most readers of JSON."""
+"""Ids that etcdctl shows in hexadecimal. As numbers, they would lose precision in most JSON parsers."""
 
 _SHOWN: Final = _IN_HEX | {
     *("name", "user", "role", "perm", "permission", "permType", "type", "key", "range_end", "prefix", "leader"),
@@ -54,12 +54,12 @@ _SHOWN: Final = _IN_HEX | {
 
 
 class AuditLog:
-    """Makes the lines of one node."""
+    """The audit log of one node."""
 
     def __init__(self, path: Path, node_id: int, users: Callable[[], Users]) -> None:
-        """Raises `ConfigurationError` if the file can't be opened."""
+        """Open the file, or raise `ConfigurationError`."""
         self.node_id = node_id
-        """A node that joins a cluster may learn it later."""
+        """The node id, which is updated if the cluster assigns one when the node joins."""
         self._users = users
         self._loop = asyncio.get_running_loop()
         self._file = AuditFile(path, self._loss_line)
@@ -70,17 +70,17 @@ class AuditLog:
         self._beginning = ""
         self._beginning_at = -1.0
         self._period: asyncio.TimerHandle | None = None
-        """The end of the `REFUSED_SECONDS` that a refused call has begun."""
+        """Timer that ends the current rate limit window for refused calls."""
         self._refused_characters = 0
         self._omitted = 0
 
     @property
     def lost_lines(self) -> int:
-        """Lines that could not be written since the start."""
+        """The number of lines that could not be written since startup."""
         return self._file.lost_lines
 
     def take(self, record: Record) -> None:
-        """Add the line of a record."""
+        """Log a request record."""
         if record.ended_at != self._beginning_at:
             self._beginning_at, self._beginning = record.ended_at, self._now()
         if record.error is not None and self._is_refused(record):
@@ -92,7 +92,7 @@ class AuditLog:
     def _is_refused(self, record: Record) -> bool:
         outcome = record.outcome()
         if outcome == "unknown":
-            # A caller without a login can hang up before its refusal.
+            # An unauthenticated caller can disconnect before it is refused.
             return self._users().is_enabled and not (record.user or record.is_forwarded)
         return outcome != "ok"
 
@@ -131,7 +131,7 @@ class AuditLog:
             self._timer = self._loop.call_later(FLUSH_SECONDS, self._flush)
 
     async def close(self) -> None:
-        """Write the last lines, unless the file takes none for some seconds."""
+        """Flush the remaining lines, unless the file makes no progress for a few seconds."""
         self._end_period()
         self._flush()
         await asyncio.to_thread(self._file.finish)
@@ -166,7 +166,7 @@ class AuditLog:
             return ""
         request, response = _shown(record.message), _shown(record.response)
         if record.rpc.method == "Authenticate" and request.get("name", "") not in self._users().users:
-            # It may be a password that was typed in the wrong place.
+            # An unknown user name may be a password that was typed in the wrong place.
             request = {}
         if response.get("state") == "OK":
             del response["state"]
@@ -175,9 +175,9 @@ class AuditLog:
 
 
 def _keys(record: Record, named: list[Named]) -> str:
-    """Return the keys that a record writes, and what became of them."""
+    """Format the keys that a request writes, and the number of deleted keys."""
     if len(named) == 1 and record.effect is None and not named[0].end and _is_plain(named[0].key):
-        # Most writes, at a third of the cost.
+        # Fast path for most writes, at a third of the cost.
         return f',"keys":[{{"op":"{named[0].verb}","key":"{named[0].key.decode()}"}}]'
     keys = ",".join([_key(each) for each in named if each.verb != "get"])
     deleted = record.deleted(named)
@@ -197,19 +197,19 @@ def _outcome(record: Record) -> str:
     text = f',"revision":{record.revision}' if record.revision else ""
     text += f',"outcome":"{record.outcome()}"'
     if error is not None:
-        # Not its message, which may quote the request.
+        # Omit the error message, which may quote the request.
         name = error.reason.name.title().replace("_", "") if isinstance(error, EtcdError) else type(error).__name__
         text += f',"error":"{name}"'
     return text + "}\n"
 
 
 def _text(text: str) -> str:
-    """Return a string of JSON without unprintable characters."""
+    """Return a JSON string with unprintable characters escaped."""
     return encode_basestring(text) if text.isprintable() else encode_basestring_ascii(text)
 
 
 def _is_plain(data: bytes) -> bool:
-    """Return whether bytes are a string of JSON as they are."""
+    """Return whether the bytes are printable ASCII that needs no escaping in JSON."""
     for at in range(len(data)):
         byte = data[at]
         if byte < 0x20 or byte > 0x7E or byte == 0x22 or byte == 0x5C:  # noqa: PLR1714  a set is slower
@@ -227,7 +227,7 @@ def _bytes(name: str, data: bytes) -> str:
 
 
 def _shown(message: object) -> dict[str, Any]:
-    """Return the fields of a message, or of several, that are no secret."""
+    """Return the allowlisted fields of a message or a tuple of messages."""
     fields: dict[str, Any] = {}
     for each in message if isinstance(message, tuple) else ():
         fields.update(_shown(each))
@@ -240,7 +240,7 @@ def _shown(message: object) -> dict[str, Any]:
         value = getattr(message, name)
         if isinstance(value, bytes):
             fields.update(json.loads(f"{{{_bytes(name, value)}}}") if value else ())
-        # The first value of an enum means something too.
+        # An enum's zero value is meaningful too.
         elif (shown := _value(field, value)) or field.enum_type is not None:
             fields[name] = shown
     return fields

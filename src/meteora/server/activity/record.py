@@ -1,9 +1,9 @@
-"""The facts about a request, and the journal that takes them when the request ends.
+"""Per-request records, and the journal that receives them when a request finishes.
 
 Rules:
 
-- A service notes only references to what it has anyway. Text is made when somebody reads it.
-- Nothing that leaves a record is a value, a password or a token.
+- A service stores only references to objects that it already has. Formatting is deferred to the consumers.
+- Output derived from a record never contains a value, a password or a token.
 """
 
 import asyncio
@@ -25,25 +25,25 @@ from meteora.state.result import WriteResult
 from meteora.tls import PeerCertificate
 
 LARGE_DELETE_KEYS: Final = 100
-"""Keys from which a delete is logged."""
+"""Minimum number of deleted keys for a delete to be logged."""
 
 SLOW_SECONDS: Final = 0.5
-"""Time from which a request is logged."""
+"""Minimum duration in seconds for a request to be logged as slow."""
 
 LOGGED_AGAIN_SECONDS: Final = 10.0
-"""Seconds between two lines about the slow requests of one host, user and method."""
+"""Length in seconds of the window in which slow requests are logged once per host, user and method."""
 
 MAX_LOGGED: Final = 1_000
-"""Such lines within that time."""
+"""Maximum number of rate-limited log lines per window."""
 
 SHOWN_KEY_BYTES: Final = 256
-"""Bytes of a key in the ordinary log."""
+"""Maximum bytes of a key in the server log."""
 
 _log = get_logger("requests")
 
 
 class Named:
-    """A key or a range that a request names."""
+    """A key or range that a request accesses."""
 
     def __init__(self, verb: str, key: bytes, end: bytes = b"") -> None:
         self.verb = verb
@@ -60,45 +60,45 @@ class Record:
         self.rpc = rpc
         self.remote = remote
         self.began_at = began_at
-        """Time of arrival in the event loop's clock."""
+        """Arrival time on the event loop's clock."""
         self.ended_at = began_at
         self.user = ""
-        """The user that the caller was admitted as, even if the request has ended its token."""
+        """The user that the caller authenticated as, even if the request then invalidated its token."""
         self.is_audited = rpc.is_audited
         self.awaits_admission = False
-        """Whether the node has yet to judge the caller. A request that ends then has done nothing."""
+        """Whether the caller's admission check is pending. A request that ends in this state had no effect."""
         self.is_of_peer = False
-        """Whether it came by the Raft port."""
+        """Whether the request arrived on the Raft port."""
         self.is_forwarded = False
-        """Whether a member has forwarded it, whose own record has the caller."""
+        """Whether another member forwarded the request. That member's record identifies the caller."""
         self.subject: object = None
         """The keys: a `Transaction`, a `Query`, or one key with `verb`."""
         self.verb = "get"
         self.message: object = None
-        """The request of a handler; in a tuple with the messages that are encoded in it."""
+        """The request message, or a tuple of it and the messages that are encoded in it."""
         self.response: object = None
         self.size_bytes = 0
         """Bytes of the request and its response."""
         self.effect: Effect | None = None
         self.revision = 0
-        """The revision that the request has made; 0 if it has made none, or this node has not seen which."""
+        """The revision that the request created, or 0 if it created none or this node does not know it."""
         self.error: BaseException | None = None
         self.parts: list[Record] | None = None
-        """The operations of a batch, if anybody follows them."""
+        """The records of a batch's operations, if they are tracked."""
 
     def note_effect(self, effect: Effect) -> None:
-        """Note what a transaction, or the end of a lease, has done."""
+        """Record the effect of a transaction or a lease revocation."""
         self.effect = effect
         if effect.changes:
             self.revision = effect.revision
 
     def note_result(self, result: WriteResult | None) -> None:
-        """Note the result of a plain put or delete."""
+        """Record the result of a plain put or delete."""
         if result is not None and (result.replaced is None or result.replaced):
             self.revision = result.revision
 
     def split(self) -> "Record":
-        """Return a record of its own for the operation of a batch that was noted last."""
+        """Return a separate record for the most recently recorded operation of a batch."""
         part = Record(self.journal, self.rpc, self.remote, self.began_at)
         part.user, part.verb, part.subject = self.user, self.verb, self.subject
         part.size_bytes, part.error, part.is_audited = self.size_bytes, self.error, self.verb != "get"
@@ -106,18 +106,18 @@ class Record:
         return part
 
     def count_message(self, key: bytes | None) -> None:
-        """Count a message of a stream as a request, while somebody samples."""
+        """Count a stream message as a request if a sampler is active."""
         if self.journal.samplers:
             part = self.split()
             part.subject = key
             self.journal.pass_on(part)
 
     def identified_user(self) -> str:
-        """Return the user of a request that has ended before its admission."""
+        """Return the user of a request that ended before its admission. Subclasses can override the empty default."""
         return ""
 
     def end(self, error: BaseException | None, response_bytes: int) -> None:
-        """Pass the record to the journal, unless it is of no interest."""
+        """Finish the record, and pass it to the journal if it may be sampled, audited or logged."""
         journal, effect = self.journal, self.effect
         self.ended_at = journal.now()
         if (
@@ -130,11 +130,11 @@ class Record:
             self.size_bytes += response_bytes
             self.error = error or self.error
             journal.take(self)
-        # The traceback of an error refers to the record.
+        # Break the reference cycle through the error's traceback.
         self.error = self.parts = None
 
     def named(self) -> list[Named]:
-        """Return the keys of the operations that took place; those of all branches while that is unknown."""
+        """Return the keys of the executed operations, or of all branches if the outcome is not known."""
         subject = self.subject
         if isinstance(subject, bytes):
             return [Named(self.verb, subject)]
@@ -153,7 +153,7 @@ class Record:
         return named
 
     def deleted(self, named: list[Named]) -> int:
-        """Return how many keys a transaction, or the end of a lease, has deleted."""
+        """Return the number of keys that a transaction or a lease revocation deleted."""
         count = 0 if self.effect is None else self.effect.changes
         for each in named:
             if count and each.verb == "put":
@@ -161,7 +161,7 @@ class Record:
         return count
 
     def outcome(self) -> str:
-        """Return ok, denied (for lack of a login or a permission), refused (nothing was done), or unknown."""
+        """Return ok, denied (unauthenticated or unauthorized), refused (no effect), or unknown."""
         error = self.error
         if error is None or self.revision:
             return "ok"
@@ -171,12 +171,12 @@ class Record:
         return "refused" if is_refusal or self.awaits_admission else "unknown"
 
     def caller_fields(self) -> dict[str, str]:
-        """Return the user, the address and the certificate's name, as far as the caller has them."""
+        """Return the caller's user, address and certificate name, omitting empty fields."""
         return caller_fields(self.user, self.remote.peer, self.remote.certificate)
 
 
 def caller_fields(user: str, peer: tuple[str, int] | None, certificate: PeerCertificate | None) -> dict[str, str]:
-    """Return those of these that are not empty, as text. The port 0 is left out."""
+    """Return the non-empty caller fields as text. Port 0 is omitted from the address."""
     fields = {
         "user": user,
         "address": "" if peer is None else str(Address(peer[0], peer[1])) if peer[1] else peer[0],
@@ -191,19 +191,19 @@ def _taken(transaction: Transaction, effect: Effect) -> list[Put | Delete | Read
 
 
 class Journal:
-    """The readers of one node's records."""
+    """The dispatcher of one node's request records to the audit log, the samplers and the server log."""
 
     def __init__(self) -> None:
         self.now: Callable[[], float] = asyncio.get_running_loop().time
         self.auditor: Callable[[Record], None] | None = None
-        """Takes writes and administrative calls."""
+        """Callback for the records of writes and administrative calls."""
         self.samplers: list[Callable[[Record], None]] = []
-        """Take all records."""
+        """Callbacks for all records."""
         self._logged: set[object] = set()
         self._logged_until = 0.0
 
     def take(self, record: Record) -> None:
-        """Pass on the record of a request that has ended, and log it if it is notable."""
+        """Dispatch the record of a finished request, and log slow requests and large deletes."""
         if record.parts is None:
             self.pass_on(record)
         else:
@@ -218,7 +218,7 @@ class Journal:
             _log.warning("slow request", took_seconds=round(took_seconds, 3), **fields, outcome=record.outcome())
 
     def pass_on(self, record: Record) -> None:
-        """Pass a record to its readers."""
+        """Pass a record to the samplers and, if it is audited, to the audit log."""
         if record.is_audited and self.auditor is not None:
             self.auditor(record)
         for sampler in self.samplers:
@@ -232,11 +232,11 @@ class Journal:
             fields = _fields(record, ranges or deletes)
             _log.warning("many keys were deleted", deleted=count, revision=record.revision, **fields)
         elif ranges and record.outcome() == "unknown" and self._is_first(record, ranges[0].key[:SHOWN_KEY_BYTES]):
-            # The longest deletes outlast their clients.
+            # The largest deletes can outlast the client's timeout.
             _log.warning("a range may have been deleted", **_fields(record, ranges))
 
     def _is_first(self, record: Record, key: bytes) -> bool:
-        """Return whether a line is due. `OnceLog` costs too much: under overload, every request is slow."""
+        """Return whether the rate limit allows a line. `OnceLog` costs too much when overload slows every request."""
         if record.ended_at >= self._logged_until:
             self._logged, self._logged_until = set(), record.ended_at + LOGGED_AGAIN_SECONDS
         peer, count = record.remote.peer, len(self._logged)
@@ -246,7 +246,7 @@ class Journal:
 
 
 def log_batch_of_deletes(deleted: list[Record], unknown: list[Record]) -> None:
-    """Log the deletes of a batch if they are many: those that have removed a key, and those that may have."""
+    """Log a warning if a batch deleted many keys, or may have."""
     if len(deleted) >= LARGE_DELETE_KEYS:
         revisions = [each.revision for each in deleted]
         numbers = {"deleted": len(deleted), "revision": min(revisions), "last_revision": max(revisions)}
@@ -256,7 +256,7 @@ def log_batch_of_deletes(deleted: list[Record], unknown: list[Record]) -> None:
 
 
 def _fields(record: Record, named: list[Named]) -> dict[str, str]:
-    """Return the caller, the method and the first of these keys, for the ordinary log."""
+    """Return the log fields for the caller, the method and the first key."""
     fields = {**record.caller_fields(), "call": record.rpc.name}
     for name, key in (("key", named[0].key), ("end", named[0].end)) if named else ():
         if key:

@@ -1,4 +1,4 @@
-"""The requests of some seconds, counted by client, by host and by prefix."""
+"""Request statistics over a few seconds, by client, host and key prefix."""
 
 from operator import itemgetter
 from typing import Final
@@ -12,11 +12,11 @@ from meteora.tls import PeerCertificate
 KEPT_ROWS: Final = 1_000
 
 Client = tuple[str, tuple[str, int] | None, PeerCertificate | None]
-"""User, host with port, and certificate. The port 0 stands for all."""
+"""User, host and port, and certificate. Port 0 stands for all ports of the host."""
 
 
 class Sample:
-    """One count. A row has reads, writes and bytes."""
+    """The statistics of one sampling interval. Each row counts reads, writes and bytes."""
 
     def __init__(self, grouping: Grouping, *, by_bytes: bool) -> None:
         weight = itemgetter(2) if by_bytes else _requests
@@ -27,7 +27,7 @@ class Sample:
         self.reads = self.writes = self.size_bytes = 0
 
     def take(self, record: Record) -> None:
-        """Count a client's request, and once for each prefix that it names."""
+        """Count a client request for its client, its host and each prefix that it accesses."""
         if record.is_of_peer:
             return
         reads, writes, size_bytes = (0, 1, record.size_bytes) if record.is_audited else (1, 0, record.size_bytes)

@@ -1,1 +1,1 @@
-"""Members of the cluster: joining, founding, finding one another, changes, and leaving."""
+"""Cluster membership: bootstrap, joining, peer discovery, membership changes and leaving."""

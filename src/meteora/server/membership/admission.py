@@ -43,7 +43,7 @@ class Admission:
         self._has_proven_peers = has_proven_peers
 
     async def join(self, request: peer_pb2.JoinReq, asked: Asked) -> peer_pb2.JoinReply:
-        """Add the node that asks, or admit it again.
+        """Add or readmit the requesting node.
 
         Raises `InvalidRequest`, `ChangeRefused` if the id belongs to another node or this directory was removed,
         `NotApplied`, or `OutcomeUnknown`.
@@ -72,9 +72,9 @@ class Admission:
         return peer_pb2.JoinReply(cluster_id=self._cluster_id, node_id=await self._admit(request, asked))
 
     def _removal_of_former_self(self, request: peer_pb2.JoinReq) -> ConfChange | None:
-        """Return the change that makes way for a node without its data; None if it needs none.
+        """Return the change that removes the node's previous instance, or None if there is none.
 
-        Raises whatever would keep the node from joining after that change, and as `ensure_replaceable`.
+        Raises if the node could not join after the removal, or if `ensure_replaceable` fails.
         """
         former, address = former_self(self._node, request), request.address.raft_address
         if not former:
@@ -110,7 +110,8 @@ class Admission:
             elif self._node.has_other_process(node_id, newcomer.instance_id, request.run_id):
                 raise NotApplied(f"another process runs as node {node_id}: stop one of the two")
             else:
-                # A member keeps its role; its address may be new. An announced node votes only if both sides want that.
+                # A member keeps its role but may change its address. An announced node becomes a voter only if both the
+                # announcement and its request specify that.
                 promote = known.promote and (newcomer.promote or not is_new)
                 member = known._replace(instance_id=newcomer.instance_id, promote=promote).restated(newcomer)
             return None if member == known else change_of(kind_of(self._node, node_id), node_id, member)
@@ -121,7 +122,7 @@ class Admission:
         return node_id
 
     def _id_for(self, newcomer: Member) -> int:
-        """Return the id that the directory has joined under, or that was announced at its address, or a free one."""
+        """Return the instance's existing id, else the id announced at its address, else a free id."""
         members = self._node.members
         joined = (*((node_id, each.instance_id) for node_id, each in members.by_id.items()), *members.removed)
         ids = [node_id for node_id, instance_id in joined if instance_id == newcomer.instance_id]
@@ -133,7 +134,7 @@ class Admission:
         return ids[0] if ids else members.free_id()
 
     def _ensure_new_enough(self, release: Release) -> None:
-        """Raises `ChangeRefused` if a release can't take part in what the cluster does."""
+        """Raise `ChangeRefused` if a release does not support the cluster's feature level."""
         level = self._node.feature_level.to_come
         if release.level < level:
             raise ChangeRefused(
@@ -141,7 +142,10 @@ class Admission:
             )
 
     def _ensure_no_silent_namesake(self, name: str) -> None:
-        """Raise `NotApplied` if a newcomer may be a member that has lost its data: both would count for a majority."""
+        """Raise `NotApplied` if an inactive member has this name.
+
+        The new node may be that member after data loss, and both would count toward the quorum size.
+        """
         for node_id, member in self._node.members.by_id.items():
             if name and member.name == name and not self._node.leadership.hears(node_id):
                 raise NotApplied(
@@ -150,7 +154,7 @@ class Admission:
                 )
 
     def _ensure_needs_no_announcement(self, node_id: int, raft_address: str, *, is_wished: bool) -> None:
-        """Raise `ChangeRefused` if a newcomer must be announced: by its own wish, or as nothing proves who it is."""
+        """Raise `ChangeRefused` if the node must be added first: at its own request, or to prove its identity."""
         if is_wished:
             raise ChangeRefused(
                 f"no member was added at {raft_address}: add this node with etcdctl member add, using that address in "
@@ -165,14 +169,14 @@ class Admission:
 
     @property
     def _needs_proof(self) -> bool:
-        """Whether only root can say which nodes may join."""
+        """Whether root must add each node before it joins."""
         return self._node.users.is_enabled and not self._has_proven_peers
 
     def _known_as(self, node_id: int, instance_id: int) -> Member | None:
-        """Return the record of the data directory that asks to join; None without one. Raise `ChangeRefused`."""
+        """Return the joining node's record, if any. Raise `ChangeRefused` if it was removed or its id is taken."""
         members = self._node.members
         if (node_id, instance_id) in members.removed:
-            # Let in again, it would be taken for the removed one, and told so.
+            # Peers would still treat a readmitted instance as removed.
             raise ChangeRefused(
                 f"node {node_id} was removed from the cluster; to rejoin, start it with -p and an empty directory"
             )
@@ -188,7 +192,7 @@ class Admission:
 
 
 def _ensure_name_and_urls(request: peer_pb2.JoinReq) -> None:
-    """Raise `InvalidRequest` unless a node could have been started with them."""
+    """Raise `InvalidRequest` unless the name and the client URLs are valid node settings."""
     if len(request.client_urls) > MAX_CLIENT_URLS:
         raise InvalidRequest(f"a member has at most {MAX_CLIENT_URLS} client_urls")
     try:

@@ -25,7 +25,7 @@ from meteora.server.membership.records import change_of, ensure_address, ensure_
 from meteora.server.requests.call import Asked, OwnCall
 
 HAND_OVER_SECONDS = 2.0
-"""Two election timeouts: after that the transfer has failed."""
+"""Seconds after which a leadership transfer counts as failed."""
 
 _NEEDS_ADDRESS = "to add a node, context must be its serialized meteora.common.NodeAddress"
 
@@ -38,10 +38,10 @@ class Changes:
         self._forwarder = forwarder
 
     async def change(self, request: raft_pb2.ConfChange, asked: Asked) -> common_pb2.State:
-        """Make the change that a user asked for: OK, or NOT_FOUND for the removal or move of no member.
+        """Apply a requested membership change. Return OK, or NOT_FOUND when removing or moving a non-member.
 
-        Raises `InvalidRequest`, `ChangeRefused` if it makes no sense now, `Unauthenticated` or
-        `PermissionDenied` if the caller may not make it, `NotApplied`, or `OutcomeUnknown`.
+        Raises `InvalidRequest`, `ChangeRefused` if the cluster's state forbids the change, `Unauthenticated`,
+        `PermissionDenied`, `NotApplied`, or `OutcomeUnknown`.
         """
         if request.node_id == 0:
             raise InvalidRequest("node_id is missing: 0 is not a valid node id")
@@ -63,9 +63,9 @@ class Changes:
         return common_pb2.OK if is_made else common_pb2.NOT_FOUND
 
     async def _remove_by_successor(self, request: raft_pb2.ConfChange, asked: Asked) -> common_pb2.State:
-        """Remove this node, which leads: hand over, unless the removal will be refused anyway, and ask who leads then.
+        """Remove this leader: validate the removal, transfer leadership, and forward it to the new leader.
 
-        The sender has forwarded the request to the leader of that time, so forwarding it once more makes no circle.
+        Forwarding a second time cannot loop, because the first hop did reach the leader at that time.
         """
         removal = await decide_change(self._node, lambda: self._removal(request), asked, is_forced=request.force)
         if removal is None:
@@ -97,7 +97,7 @@ class Changes:
         return change_of(kind, request.node_id, member)
 
     def _move(self, request: raft_pb2.ConfChange) -> ConfChange | None:
-        """Return the change of a member's Raft address, which leaves its role as it is now; None for no member."""
+        """Return the change that updates a member's Raft address and keeps its role, or None for a non-member."""
         known, address = self._node.members.by_id.get(request.node_id), _address_in(request.context).raft_address
         if not address:
             raise InvalidRequest(_NEEDS_ADDRESS)
@@ -117,7 +117,7 @@ class Changes:
         return raft_pb2.ConfChange(change_type=raft_pb2.RemoveNode, node_id=me, instance_id=instance_id, force=force)
 
     def _removal(self, request: raft_pb2.ConfChange) -> ConfChange | None:
-        """None if the node is no member, or another one than was meant."""
+        """Return the removal, or None if the node is not a member or its instance id does not match."""
         members, node_id = self._node.members, request.node_id
         known = members.by_id.get(node_id)
         if known is None or request.instance_id not in (0, known.instance_id):
@@ -127,18 +127,18 @@ class Changes:
         return ConfChange((Change(ChangeKind.REMOVE, node_id),))
 
     async def leave(self, timeout_seconds: float) -> bool:
-        """Take this node out of the cluster. False if it stays, as the last voter or no member. Raises as `change`."""
+        """Remove this node. Return False if it is the last voter or not a member. Fails like `change`."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_seconds
         request = self._own_removal()
         if self._may_leave:
-            # Once: if all leave together, they must not go on handing leadership to one another.
+            # Outside the retry loop, so that nodes that leave together do not keep passing leadership around.
             await self._hand_over(deadline)
         while self._may_leave:
             try:
                 await self._make(request, OwnCall(deadline))
             except (NotApplied, OutcomeUnknown):
-                # The leader may just be leaving, too.
+                # The leader may be leaving too.
                 if loop.time() >= deadline:
                     raise
                 await asyncio.sleep(POLL_SECONDS)

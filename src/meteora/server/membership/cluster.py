@@ -26,9 +26,11 @@ class Cluster:
         origin: swap_pb2.Report | None = None,
         bootstrap: peer_pb2.Bootstrap | None = None,
     ) -> None:
-        """`authorization` proves to other members that this node is one; `has_proven_peers`: who asks to join has.
+        """Create the handlers.
 
-        `origin` describes the data of etcd that the cluster began with; `bootstrap`, the new nodes that it expects.
+        `authorization` returns this node's member credentials. `has_proven_peers` means that mutual TLS authenticates
+        joining nodes. `origin` describes the etcd data that the cluster was migrated from, and `bootstrap` the new
+        nodes that it expects.
         """
         self._origin = origin
         self._bootstrap = bootstrap
@@ -42,7 +44,7 @@ class Cluster:
         self.transfer = LeadershipTransfer(node, forwarder).transfer
 
     def introduction(self, request: peer_pb2.MeetReq, instance_id: int) -> peer_pb2.MeetReply:
-        """Say which member this node is; to another member also where it reaches the rest, and that one's promises."""
+        """Return this node's identity and, for a fellow member, the peer addresses and the caller's promises."""
         reply = peer_pb2.MeetReply(cluster_id=self.cluster_id, instance_id=instance_id, node_id=self._node.node_id)
         reply.run_id = self._node.settings.run_id
         if request.is_swapping and self._origin is not None:
@@ -54,7 +56,8 @@ class Cluster:
             reply.promises.CopyFrom(encode_promises(self._node.promises.of(request.instance_id)))
             known = self._node.members.instance_ids
             knows_all = known.issuperset(request.witnesses)
-            # True witnesses were admitted before the caller. A closed node may itself have a foreign state.
+            # If the caller's state is from this cluster, its unconfirmed members were admitted before the caller. A
+            # node that is closed to clients may itself have a foreign state, so it gives no negative verdict.
             if request.witnesses and (knows_all or (request.instance_id in known and self._node.opening.is_open)):
                 reply.knows_witnesses = knows_all
         return reply

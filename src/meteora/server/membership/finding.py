@@ -1,19 +1,18 @@
-"""Find members at other addresses than the recorded ones: all of them may have moved while the cluster was down.
+"""Discovery of peers whose addresses have changed. All members may have moved while the cluster was down.
 
-Which address of a peer a node believes, the newest first: the one that the peer states when it opens its stream, the
-one where this search found it, the one in the record of the members. So it is enough that one of two nodes finds the
-other. Once there is a leader, each member that moved has its record changed (`announce` in `joining`).
+A node prefers the address that a peer advertises when it opens its stream, then the address that this search found,
+then the one in the member record. It is therefore enough for one of two nodes to find the other. Once there is a
+leader, each moved member updates its record (`announce` in `joining`).
 
-- A node searches for as long as a peer can't be connected to, at the addresses that it was started with (-p,
-  --initial-cluster), at the recorded ones, which the members may have exchanged, at those that members stated before
-  the record changed, and at those that other members use.
-- A node keeps no address that another member uses for a later round. In a clone of a cluster, such an address can lead
-  to the original, whose members have the same ids.
-- A node that is alone in its cluster asks there, too: it may have founded one before it was told which to join. The log
-  then says how to join the other one.
-- A node asks once before it takes part: its member may run elsewhere, and its peers may know that its directory is an
-  old copy. Later answers can say the latter, too.
-- An answer counts only from the data directory that is recorded as the member: its cluster id and instance id match.
+- A node searches while any peer is disconnected. It probes the configured addresses (-p, --initial-cluster), the
+  recorded ones (members may have exchanged them), previously advertised ones, and those that other members use.
+- Addresses learned from other members are not kept for later rounds. In a cloned cluster they can point to the
+  original, whose members have the same ids.
+- A sole member also probes its configured addresses, because it may have bootstrapped a cluster before it was
+  configured to join one. It then logs how to join the other cluster.
+- A node probes once before it starts Raft, because the same member may be running elsewhere, or a peer may know that
+  its directory is a stale copy. Later responses can also reveal a stale copy.
+- An address is accepted only if the response has the cluster id and the member's recorded instance id, if any.
 """
 
 import asyncio
@@ -31,22 +30,22 @@ from meteora.transport.dialler import Dialler
 
 FIRST_PAUSE_SECONDS: Final = 1.0
 MAX_PAUSE_SECONDS: Final = 5.0
-"""Between two rounds of questions: doubles from the first to the longest while a peer is missing."""
+"""Initial and maximum seconds between search rounds. The interval doubles while a peer is missing."""
 
 ANSWER_SECONDS: Final = 2.0
-"""For one answer: the node that is asked needs no other node for it."""
+"""Timeout of one probe in seconds. The peer responds without contacting other nodes."""
 
 MAX_PLACES: Final = 64
-"""Addresses that are asked at once: more than a cluster has members."""
+"""Maximum addresses probed at once: more than a cluster has members."""
 
 Ask = Callable[[str, peer_pb2.MeetReq], Awaitable[peer_pb2.MeetReply | None]]
-"""Asks the node at a Raft address who it is; None if there is no answer."""
+"""A function that requests the identity of the node at a Raft address, and returns None on failure."""
 
 _log = get_logger("cluster")
 
 
 class PeerSearch:
-    """The search of one node for its peers."""
+    """Peer discovery for one node."""
 
     def __init__(
         self,
@@ -56,7 +55,7 @@ class PeerSearch:
         disconnected: Callable[[], Collection[int]],
         ask: Ask,
     ) -> None:
-        """`given` are addresses that this node was started with; `disconnected` are the peers without a stream."""
+        """`given` are the configured peer addresses. `disconnected` returns the peers without a stream."""
         self._node = node
         self._cluster_id = cluster_id
         self._given = given
@@ -65,7 +64,7 @@ class PeerSearch:
         self._foreigners = OnceLog(_log)
 
     async def run(self) -> None:
-        """Search while a peer is missing or the only member was given other addresses, until cancelled."""
+        """Search while a peer is missing or this node is a sole member with configured peers, until cancelled."""
         pause_seconds = FIRST_PAUSE_SECONDS
         while True:
             await asyncio.sleep(pause_seconds)
@@ -76,22 +75,23 @@ class PeerSearch:
                 pause_seconds = FIRST_PAUSE_SECONDS
 
     async def look(self) -> list[str]:
-        """Ask once at all places, and have the node connect to the missing peers that answer.
+        """Probe all known addresses once, and connect to the missing peers that respond.
 
-        Return the places where this node's own member answers. The node fails if it lacks what it has promised.
+        Return the addresses at which this node's own instance responds. The node fails if a peer shows that it has lost
+        acknowledged state.
         """
         answers = await self._ask_at(self._places())
         return [place for place, reply in answers.items() if reply.instance_id == self._node.settings.instance_id]
 
     async def _search(self) -> None:
-        """Ask at all places, and then at the other addresses that the answering members use now."""
+        """Probe all known addresses, and then any further addresses that the responding members use."""
         places = self._places()
         answers = await self._ask_at(places)
         used = dict.fromkeys(address for reply in answers.values() for address in reply.raft_addresses)
         await self._ask_at([address for address in used if address not in places][:MAX_PLACES])
 
     async def _ask_at(self, places: Sequence[str]) -> dict[str, peer_pb2.MeetReply]:
-        """Act on the answers of this cluster's members, and return them by address."""
+        """Probe the addresses, process the responses from this cluster's members, and return them by address."""
         request = peer_pb2.MeetReq(cluster_id=self._cluster_id, instance_id=self._node.settings.instance_id)
         replies = await asyncio.gather(*(self._ask(place, request) for place in places))
         answers = {
@@ -108,7 +108,7 @@ class PeerSearch:
         return self._node.members.by_id.keys() & set(self._disconnected())
 
     def _is_alone(self) -> bool:
-        """Return whether this node is the only member, although it was started with addresses of others."""
+        """Return whether this node is the only member although it has configured peers."""
         return bool(self._given) and self._node.members.by_id.keys() == {self._node.node_id}
 
     def _places(self) -> Sequence[str]:
@@ -135,20 +135,20 @@ class PeerSearch:
     def _take(self, place: str, reply: peer_pb2.MeetReply) -> None:
         for peer in self._missing():
             recorded = self._node.members.by_id[peer].instance_id
-            # A member that was added by hand has no instance id on record before it has joined.
+            # A manually added member has no recorded instance id until it joins.
             if recorded == reply.instance_id if recorded else peer == reply.node_id:
                 self._node.note_address(peer, reply.instance_id, place)
 
 
 def asking_by(dialler: Dialler) -> Ask:
-    """Ask over the network."""
+    """Return a function that sends the `Meet` RPC through `dialler`."""
 
     async def ask(address: str, request: peer_pb2.MeetReq) -> peer_pb2.MeetReply | None:
         try:
             async with dialler.open_channel(address) as channel:
                 reply: peer_pb2.MeetReply = await PeerServiceStub(channel).Meet(request, timeout=ANSWER_SECONDS)
         except grpc.aio.AioRpcError:
-            return None  # The log says why a peer is unreachable; of the other places nothing was expected.
+            return None  # The transport logs unreachable peers, and the other addresses are only guesses.
         return reply
 
     return ask

@@ -35,7 +35,7 @@ class Forwarder:
         self._authorization = authorization
 
     async def wait_for_leader(self, deadline: float) -> float:
-        """The seconds that are left once a leader is known. Raises `NotApplied` if none turns up."""
+        """Wait until a leader is known, and return the remaining seconds. Raises `NotApplied` at the deadline."""
         if not await self._node.leadership.wait_for_leader(deadline):
             raise NotApplied(f"{self._node.leadership.why_unanswered()}; nothing was changed")
         return max(deadline - asyncio.get_running_loop().time(), POLL_SECONDS)
@@ -65,7 +65,7 @@ class Forwarder:
 
     @property
     def _metadata(self) -> tuple[tuple[str, str], ...]:
-        """Of what this node asks another one to do, in the name of whoever asked this one."""
+        """The gRPC metadata of a forwarded request."""
         authorization = self._authorization()
         return ((FORWARDED_KEY, "1"), *([(AUTHORIZATION_KEY, authorization)] if authorization else []))
 

@@ -1,23 +1,22 @@
-"""Nodes that begin a cluster together: which of them founds it, and when.
+"""Bootstrap from `--initial-cluster`: which node creates the cluster, and when.
 
-All have the same list of addresses (`--initial-cluster`) and the same command line; nobody has to know whether this is
-the first start. The rules, so that there are never two clusters:
+All nodes have the same address list, and use the same command line for the first start and for restarts. These rules
+prevent split brain:
 
-- Only the first node of the list founds one.
-- It does so only once every other node of the list has said that it is in none. One that is silent may be a member of
-  a cluster that the first one has forgotten, with its disk: so it waits.
-- As soon as one says that it is in a cluster, that one is joined, by the first node of the list as well.
-- Under `meteora etcd`, that member must have the same token, and list the node. Otherwise the address may be a mistake:
-  the node joins only if it was added, and still founds no cluster.
-- All must have the same list, and each address must be another data directory's: or a first node whose list is wrong,
-  or whose addresses all lead to itself, would found a second cluster.
-- Whose directory has the state of a member that was removed founds none: there is a cluster. Its members may all be
-  others by now than those on the list, so they are asked as well where they were last known. Nor does the first node
-  found one as long as another one has such a state.
-- No node founds one while a node of the list has etcd's data: that cluster is being moved, and one member is restored.
-- Nor does one while a node of the list has data that a runbook has set aside: a restore or recovery is not finished.
-- A node asks at its own address, too: two that both take themselves for the first would found one each. No answer from
-  there is none that speaks against it, for not every network leads back.
+- Only the first node in the list bootstraps.
+- It waits until every other listed node has reported that it is not in a cluster. An unresponsive node may belong to a
+  cluster that the first node forgot when it lost its disk.
+- As soon as a node reports a cluster, the other nodes join it, including the first.
+- Under `meteora etcd`, that member must have the same token and list the new node. Otherwise the address may be a
+  mistake: the node joins only if it was added explicitly, and still does not bootstrap.
+- All lists must be equal, and each address must reach a different instance. Otherwise a first node with a wrong list,
+  or with addresses that all point to itself, would bootstrap a second cluster.
+- No node bootstraps while it or a listed node has a removed member's state, because a cluster exists. Its members may
+  no longer be those in the list, so the removed node also probes their last known addresses.
+- No node bootstraps while a listed node has etcd data: that cluster is being migrated by restoring one member.
+- No node bootstraps while a listed node has data that a runbook set aside: a restore or recovery is unfinished.
+- A node also probes its own address, or two nodes that both consider themselves first would each bootstrap. A missing
+  response from that address is ignored, because not every network routes back to the sender.
 """
 
 import asyncio
@@ -36,7 +35,7 @@ from meteora.transport.dialler import Dialler
 from meteora.web import WebApplication
 
 ANSWER_SECONDS = 2.0
-"""For one answer: who is asked needs nobody else for it."""
+"""Timeout of one probe in seconds. The peer responds without contacting other nodes."""
 
 _log = get_logger("join")
 
@@ -46,14 +45,14 @@ class Former(NamedTuple):
 
     cluster_id: int
     peers: Sequence[str]
-    """Raft addresses of those who stayed, as it knew them last."""
+    """The last known Raft addresses of the remaining members."""
 
 
 class Newcomer(PeerServiceServicer):
-    """The service of a node without a cluster on its Raft port."""
+    """The peer service of a node that is not yet a member."""
 
     pages: WebApplication | None = None
-    """Its answers to plain HTTP."""
+    """The handler of plain HTTP requests, if any."""
 
     def __init__(
         self,
@@ -64,7 +63,7 @@ class Newcomer(PeerServiceServicer):
         etcd_trace: str = "",
         old_data: str = "",
     ) -> None:
-        """`former`: as of `meet`. `etcd_trace` and `old_data`: as of `Findings`."""
+        """See `meet` for `former`, and `Findings` for `etcd_trace` and `old_data`."""
         self._etcd_trace = etcd_trace
         self._old_data = old_data
         self._instance_id = instance_id
@@ -74,7 +73,7 @@ class Newcomer(PeerServiceServicer):
     async def Meet(  # noqa: N802  the method's name in the proto
         self, request: peer_pb2.MeetReq, context: grpc.aio.ServicerContext[peer_pb2.MeetReq, peer_pb2.MeetReply]
     ) -> peer_pb2.MeetReply:
-        """Say that this node is in no cluster, and never was, to who has the same list."""
+        """Report that this node is not in a cluster. Fail if the lists differ or it has earlier data."""
         if list(request.initial_cluster) != self._initial_cluster:
             await context.abort(
                 grpc.StatusCode.FAILED_PRECONDITION,
@@ -102,14 +101,14 @@ class Newcomer(PeerServiceServicer):
             )
         return peer_pb2.MeetReply(instance_id=self._instance_id)
 
-    async def _refuse(self, request: Any, context: grpc.aio.ServicerContext[Any, Any]) -> Any:  # noqa: ARG002  whatever
-        """Let the caller try again later."""
+    async def _refuse(self, request: Any, context: grpc.aio.ServicerContext[Any, Any]) -> Any:  # noqa: ARG002  RPC API
+        """Fail with `UNAVAILABLE`, so that the caller retries."""
         await context.abort(grpc.StatusCode.UNAVAILABLE, "that node is not yet a member of a cluster")
 
     Join = _refuse
     Leases = _refuse
     UsersTurn = _refuse
-    # The host takes coroutines for streams, too; the generated types don't say so.
+    # The RPC server also accepts coroutines for streams, but the generated types do not.
     Exchange = _refuse  # type: ignore[assignment]
     SendSnapshot = _refuse  # type: ignore[assignment]
 
@@ -117,9 +116,9 @@ class Newcomer(PeerServiceServicer):
 async def meet(
     dialler: Dialler, initial_cluster: Sequence[str], own_address: str, instance_id: int, former: Former | None = None
 ) -> dict[str, peer_pb2.MeetReply]:
-    """Ask until it is clear what to do. Return the answers of members by address; none to found a cluster.
+    """Poll the peers until this node can join or bootstrap, and return the members' responses by address.
 
-    `former`: what this node was removed from; None if it never was a member.
+    An empty result means that it should bootstrap. `former` is the cluster that it was removed from, if any.
     """
     asked = tuple(dict.fromkeys((*initial_cluster, *(former.peers if former else ()))))
     others = [address for address in asked if address != own_address]
@@ -131,7 +130,7 @@ async def meet(
         answers = await asyncio.gather(*(_ask(dialler, each, request, troubles[each].tell) for each in asked))
         replies = {address: reply for address, reply in zip(asked, answers, strict=True) if reply is not None}
         clusters = {address: reply.cluster_id for address, reply in replies.items() if reply.cluster_id}
-        # Where a member was once, there may be one of another cluster by now.
+        # A former peer's address may now belong to another cluster.
         if members := [each for each in clusters if each in initial_cluster or _is_of(former, clusters[each])]:
             return {address: replies[address] for address in members}
         instances = {address: reply.instance_id for address, reply in replies.items()}
@@ -143,7 +142,7 @@ async def meet(
 
 
 async def ask_peers(dialler: Dialler, config: NodeConfig) -> dict[str, peer_pb2.MeetReply]:
-    """Ask each peer of the flags once, and return the answers. An empty node with the same list has cluster id 0."""
+    """Probe each configured peer once, and return the responses. An empty node reports cluster id 0."""
     addresses, request = config.peers_to_ask, peer_pb2.MeetReq(initial_cluster=config.initial_cluster)
     replies = await asyncio.gather(*(_ask(dialler, address, request, lambda _: None) for address in addresses))
     answered = zip(addresses, replies, strict=True)
@@ -151,14 +150,14 @@ async def ask_peers(dialler: Dialler, config: NodeConfig) -> dict[str, peer_pb2.
 
 
 def bootstrap_of(config: NodeConfig) -> peer_pb2.Bootstrap | None:
-    """Return the flags that say which new nodes a member expects; None if it accepts any."""
+    """Return the token and address list that new nodes must match, or None if any node is accepted."""
     if not config.has_etcd_flags:
         return None
     return peer_pb2.Bootstrap(token=os.fsencode(config.cluster_token), initial_cluster=config.initial_cluster)
 
 
 def why_unexpected(config: NodeConfig, member: peer_pb2.MeetReply) -> str | None:
-    """Return why a member may be of another cluster than this new node; None if the node may join unannounced."""
+    """Return why a member may belong to a different cluster, or None if this node may join unannounced."""
     own = bootstrap_of(config)
     if own is None or not member.HasField("bootstrap"):
         return None
@@ -180,9 +179,9 @@ def _why_not_found(
     instances: Mapping[str, int],
     former: Former | None,
 ) -> str | None:
-    """Why this node founds no cluster although nobody has said that he is in one; None if it does.
+    """Return why this node must not bootstrap although no peer reported a cluster, or None if it may.
 
-    `instances`: those who answered, by the addresses where they did.
+    `instances` has the instance ids of the responding nodes by address.
     """
     if former is not None:
         return f"this node was removed from cluster {former.cluster_id:016x}, and will not bootstrap a new one"
@@ -207,13 +206,13 @@ def _why_not_found(
 async def _ask(
     dialler: Dialler, address: str, request: peer_pb2.MeetReq, tell: Callable[[str], object]
 ) -> peer_pb2.MeetReply | None:
-    """Return the answer of the node there; None if there is no usable one."""
+    """Return the `Meet` response from `address`. On failure, report the cause and return None."""
     try:
         async with dialler.open_channel(address) as channel:
             return await PeerServiceStub(channel).Meet(request, timeout=ANSWER_SECONDS)
     except grpc.aio.AioRpcError as failure:
         if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
-            # A node of an older release answers only once it is a member.
+            # A node of an older release responds only once it is a member.
             return peer_pb2.MeetReply(cluster_id=1)
         tell(cause_of(failure, ANSWER_SECONDS))
         return None

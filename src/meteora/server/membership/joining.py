@@ -1,4 +1,4 @@
-"""A newcomer asks to be let in, for as long as it takes: its peer may not be up yet."""
+"""The requesting side of joins and address updates. Retries are unlimited, because peers may start later."""
 
 import asyncio
 import itertools
@@ -21,28 +21,28 @@ from meteora.server.requests.call import OwnCall
 from meteora.transport.dialler import Dialler
 
 ATTEMPT_SECONDS = 10.0
-"""For one answer: the cluster may have other changes to make first."""
+"""Timeout of one join request in seconds. Other membership changes may be queued before it."""
 
 ANNOUNCE_SECONDS = 2.0
-"""For this node to find the leader, or to become it. The peers are asked if it does neither."""
+"""Seconds for an address update through the local node, before the request is sent to the peers instead."""
 
 PAUSE_SECONDS = 0.5
-"""Between attempts."""
+"""Seconds between attempts."""
 
 ASK_AGAIN_SECONDS = 5.0
-"""For a cluster that has let a node in to speak to it."""
+"""Seconds that an admitted node waits to be contacted before it repeats its join request."""
 
 CHECK_RECORD_SECONDS = 1.0
-"""Between two looks at the address that the cluster has on record for this node."""
+"""Seconds between checks of this node's member record."""
 
 CHECK_READY_SECONDS = 0.05
-"""Between two checks whether a starting node is ready."""
+"""Seconds between readiness checks during startup."""
 
 TOLD_AGAIN_SOON_SECONDS = 5.0
-"""After the first log line about a trouble, so that whoever looks on sees that it lasts."""
+"""Seconds before a join failure is logged a second time. Short, so that an operator sees that it persists."""
 
 TOLD_AGAIN_SECONDS = 30.0
-"""Between the later ones."""
+"""Seconds between further log lines about the same failure."""
 
 _REFUSALS = frozenset(
     {
@@ -56,7 +56,7 @@ _log = get_logger("join")
 
 
 class Troubles:
-    """Logs what keeps a node from joining: each other cause at once, the same one again from time to time."""
+    """A rate-limited log of join failures. A new cause is logged immediately, a repeated one periodically."""
 
     def __init__(self, log: Logger, peer: str, clock: Callable[[], float] = time.monotonic) -> None:
         self._log = log
@@ -66,7 +66,7 @@ class Troubles:
         self._told_again_at = 0.0
 
     def tell(self, cause: str) -> None:
-        """An attempt has failed, for this reason."""
+        """Log the cause of a failed attempt, unless it repeats the last line too soon."""
         now = self._clock()
         is_new = cause != self._cause
         if not is_new and now < self._told_again_at:
@@ -77,7 +77,7 @@ class Troubles:
 
 
 async def join(dialler: Dialler, peers: Sequence[str], request: peer_pb2.JoinReq) -> peer_pb2.JoinReply:
-    """Ask one peer after another until the cluster has admitted this node. Raises `JoinRefused`."""
+    """Send the join request to each peer in turn until this node is admitted. Raises `JoinRefused`."""
     troubles = {peer: Troubles(_log, peer) for peer in peers}
     _log.info("asking to join", peer=",".join(peers))
     for peer in itertools.cycle(peers):
@@ -97,9 +97,9 @@ async def join(dialler: Dialler, peers: Sequence[str], request: peer_pb2.JoinReq
 
 
 async def ask_until_heard(dialler: Dialler, node: Node, peers: Sequence[str], request: peer_pb2.JoinReq) -> bool:
-    """Once let in: ask again and again until the cluster has told this node so. False if it is not let in any more.
+    """Repeat the join request until this admitted node knows the membership. Return False if refused.
 
-    A node that is removed before any member connects to it would otherwise wait forever: it is no member's peer.
+    A node that is removed before any member connects to it would otherwise wait forever.
     """
     troubles = {peer: Troubles(_log, peer) for peer in peers}
     for peer in itertools.cycle(peers):
@@ -117,14 +117,14 @@ async def ask_until_heard(dialler: Dialler, node: Node, peers: Sequence[str], re
                 _log.warning("cluster no longer accepts this node", peer=peer, cause=failure.details())
                 return False
             cause = cause_of(failure, ATTEMPT_SECONDS)
-        # One whose leader is known waits for a snapshot.
+        # A node that knows the leader is only waiting for a snapshot.
         if not node.leader_id:
             troubles[peer].tell(cause)
     return False
 
 
 def cause_of(failure: grpc.aio.AioRpcError, waited_seconds: float) -> str:
-    """Why an attempt failed that was given so long."""
+    """Describe the failure of an RPC whose timeout was `waited_seconds`."""
     details = failure.details() or failure.code().name
     if failure.code() is grpc.StatusCode.DEADLINE_EXCEEDED and "Deadline Exceeded" in details:
         return f"no answer within {waited_seconds:g} s"
@@ -138,16 +138,16 @@ async def _ask(dialler: Dialler, peer_raft_address: str, request: peer_pb2.JoinR
 
 
 def _binding_record(config: NodeConfig, node: Node, instance_id: int) -> Member | None:
-    """Return this node's record if its Raft address counts, and not that of the flags: etcd reads those only once.
+    """Return this node's record if its Raft address overrides the flags, which etcd reads only once.
 
-    A record without a name has seen no start with etcd's flags. A restore makes such a record.
+    A record without a name, as after a restore, has not been through a start with etcd's flags.
     """
     known = node.members.by_id.get(node.node_id)
     return known if config.has_etcd_flags and known and known.name and known.instance_id == instance_id else None
 
 
 def own_address(config: NodeConfig, node: Node, instance_id: int) -> str:
-    """Return the Raft address that this node states when it connects to a peer."""
+    """Return the Raft address that this node advertises when it connects to a peer."""
     known = _binding_record(config, node, instance_id)
     return config.raft_address if known is None else known.raft_address
 
@@ -156,16 +156,16 @@ def statement(config: NodeConfig, node: Node, request: peer_pb2.JoinReq) -> peer
     """Return the request that keeps this member's record up to date. `request` has the node's settings."""
     stated = copy(request)
     if known := _binding_record(config, node, request.instance_id):
-        # This address undoes no operator's move, not even one that this node has yet to apply.
+        # This address never reverts an operator's address change, even one that this node has not applied.
         stated.address.raft_address = known.moved_from or known.raft_address
     return stated
 
 
 async def keep_address_recorded(node: Node, own: Callable[[], Member], tell: Callable[[], Awaitable[object]]) -> None:
-    """Call `tell` whenever this node's address or name on record differs from its `own`; until cancelled.
+    """Call `tell` whenever this node's recorded addresses or name differ from `own`, until cancelled.
 
-    An old address may come on record at any time: when this node applies entries from before its start, or when the
-    leader gets a request late that an earlier run of this node has sent.
+    An old address can be recorded at any time: when this node applies entries from before its start, or when a delayed
+    request from its previous run reaches the leader.
     """
     told: Member | None = None
     told_at_level = 0
@@ -180,9 +180,9 @@ async def keep_address_recorded(node: Node, own: Callable[[], Member], tell: Cal
 
 
 async def wait_for_own_record(node: Node, own: Member) -> None:
-    """Wait until a cluster's only member has its addresses for clients on record, because clients follow the record.
+    """Wait until a sole member's record has its current client addresses, which clients use for discovery.
 
-    The record in a copy of a directory leads to the original.
+    In a copied data directory, the record initially points to the original node.
     """
     while node.members.by_id.keys() == {node.node_id} and not node.failed.done():
         known, stated = node.members.by_id[node.node_id], own.at_level(node.feature_level.current)
@@ -193,7 +193,7 @@ async def wait_for_own_record(node: Node, own: Member) -> None:
 
 
 async def report_ready(node: Node, own: Callable[[], Member]) -> None:
-    """Log etcd's line for a member that has caught up with a leader, and has its name and its role on record."""
+    """Log etcd's readiness line once the member has caught up and its name and role are recorded."""
     has_caught_up = await node.opening.catch_up()
     while True:
         known, stated = node.members.by_id.get(node.node_id), own().at_level(node.feature_level.current)
@@ -205,7 +205,7 @@ async def report_ready(node: Node, own: Callable[[], Member]) -> None:
 
 
 async def warn_of_vote(node: Node, instance_id: int) -> None:
-    """Wait for the record of a node that was started with `--learner`, and log a warning if it lets the node vote."""
+    """Wait for the record of a node started with `--learner`, and warn if it is or will become a voter."""
     while True:
         known = node.members.by_id.get(node.node_id)
         if known is not None and known.instance_id == instance_id:
@@ -222,9 +222,9 @@ async def warn_of_vote(node: Node, instance_id: int) -> None:
 async def announce(
     dialler: Dialler, peers: Callable[[], Sequence[str]], request: peer_pb2.JoinReq, own_cluster: Cluster
 ) -> None:
-    """Let the cluster know the new address of this member: by itself, for it may lead, or by any of its peers.
+    """Update this member's recorded address through the local node, which may be the leader, or any peer.
 
-    `peers` gives the addresses of those that can be reached.
+    `peers` returns the addresses of the reachable peers.
     """
     address = request.address.raft_address
     try:
@@ -239,7 +239,7 @@ async def announce(
 
 
 async def _tell_leader(own_cluster: Cluster, request: peer_pb2.JoinReq) -> bool:
-    """Whether the leader took it. Raises `ChangeRefused` or `InvalidRequest` if it never will."""
+    """Return whether the leader accepted the request. Raises `ChangeRefused` or `InvalidRequest` on rejection."""
     deadline = asyncio.get_running_loop().time() + ANNOUNCE_SECONDS
     with suppress(NotApplied, OutcomeUnknown, Overloaded):
         await own_cluster.join(request, OwnCall(deadline))
@@ -248,7 +248,7 @@ async def _tell_leader(own_cluster: Cluster, request: peer_pb2.JoinReq) -> bool:
 
 
 async def _tell_peers(dialler: Dialler, peers: Sequence[str], request: peer_pb2.JoinReq) -> bool:
-    """Whether the cluster took it from one of the peers. Raises `ChangeRefused` if it never will."""
+    """Return whether the request succeeded through any peer. Raises `ChangeRefused` on rejection."""
     for peer in peers:
         try:
             await _ask(dialler, peer, request)
@@ -263,7 +263,7 @@ async def _tell_peers(dialler: Dialler, peers: Sequence[str], request: peer_pb2.
 def join_request(
     config: NodeConfig, instance_id: int, release: Release = OWN_RELEASE, *, needs_announcement: bool = False
 ) -> peer_pb2.JoinReq:
-    """Return the request of a node that asks to join."""
+    """Build a join request from the node's configuration."""
     has_urls = config.listen_client_urls or config.advertise_client_urls
     address = common_pb2.NodeAddress(kv_address=config.kv_address, raft_address=config.raft_address)
     return peer_pb2.JoinReq(

@@ -26,9 +26,9 @@ _log = get_logger("cluster")
 async def make_change(
     node: Node, decide: Callable[[], ConfChange | None], asked: Asked, *, is_forced: bool = False
 ) -> bool:
-    """Make the change that `decide` names, at the instant at which it does; False if it names none.
+    """Propose the change that `decide` returns, with no yield in between. Return False if it returns None.
 
-    Raises as `decide_change`, and as `MembershipChanges.make`.
+    Raises the errors of `decide_change` and `MembershipChanges.make`.
     """
     change = await decide_change(node, decide, asked, is_forced=is_forced)
     if change is not None:
@@ -39,21 +39,21 @@ async def make_change(
 async def decide_change(
     node: Node, decide: Callable[[], ConfChange | None], asked: Asked, *, is_forced: bool
 ) -> ConfChange | None:
-    """Return the result of `decide` for the members at the instant at which this returns.
+    """Return the result of `decide` for the membership that is current when this function returns.
 
-    Raises `ChangeRefused` if too few of the voters that the change would leave are there, unless it is forced;
-    `NotApplied` if this node doesn't lead, or can't tell whether it does; as `Asked.ensure_allowed`.
+    Raises `ChangeRefused` if the active voters would not form a quorum after the change, unless it is forced. Raises
+    `NotApplied` if this node cannot confirm that it is the leader, and the errors of `Asked.ensure_allowed`.
     """
     deadline, changes, settings = asked.deadline, node.membership_changes, node.settings
     since = {} if is_forced else changes.answers()
-    # A leader that was deposed and doesn't know it knows of no member that joined or left since.
+    # Confirm leadership first: a deposed leader may have missed membership changes.
     await node.catch_up(deadline)
     asked.ensure_allowed()
     loop = asyncio.get_running_loop()
     patience_ends_at = min(loop.time() + settings.heartbeat_ticks * settings.tick_seconds + HEARD_SECONDS, deadline)
     while True:
         await changes.wait_for_others(deadline)
-        # No `await` from here to the proposal: what was decided would be about members that are no more.
+        # No `await` from here to the proposal, or the decision could rest on a stale membership.
         change = decide()
         silent = changes.silent_voters_after(change, since) if change is not None else frozenset()
         if change is None or not silent:

@@ -14,7 +14,7 @@ from meteora.raft import Change, ChangeKind, ConfChange
 
 
 def member_of(request: peer_pb2.JoinReq) -> Member:
-    """Return the record that a node asks for."""
+    """Return the member record that a join request describes."""
     return Member(
         request.address.kv_address,
         request.address.raft_address,
@@ -31,13 +31,13 @@ def change_of(kind: ChangeKind, node_id: int, member: Member) -> ConfChange:
 
 
 def kind_of(node: Node, node_id: int) -> ChangeKind:
-    """The kind of change that leaves the role of a member as it is; a newcomer begins as a learner."""
+    """Return the kind of change that preserves a member's role. A new node starts as a learner."""
     is_voter = node_id in node.members.configuration.voters
     return ChangeKind.ADD_VOTER if is_voter else ChangeKind.ADD_LEARNER
 
 
 def ensure_address(address: common_pb2.NodeAddress) -> None:
-    """Raise `InvalidRequest` unless what is said of a node is where one could be."""
+    """Raise `InvalidRequest` if a non-empty KV or Raft address is malformed."""
     for name, text in (("kv_address", address.kv_address), ("raft_address", address.raft_address)):
         try:
             if text:
@@ -47,7 +47,11 @@ def ensure_address(address: common_pb2.NodeAddress) -> None:
 
 
 def ensure_vacant(node: Node, raft_address: str, *, is_swapping: bool = False) -> None:
-    """Raise `ChangeRefused` if a member was announced at an address; `NotApplied` if one has run there."""
+    """Raise if a member already has this Raft address.
+
+    The error is `ChangeRefused` if that member was only announced or the caller is migrating from etcd, and
+    `NotApplied` otherwise.
+    """
     for node_id, member in node.members.by_id.items():
         if member.raft_address != raft_address:
             continue
@@ -59,7 +63,7 @@ def ensure_vacant(node: Node, raft_address: str, *, is_swapping: bool = False) -
                 f"member remove {node_id:x} and etcdctl member add, and start it again{role_advice(node, node_id)}"
             )
         if member.instance_id:
-            # It may have moved, and be about to say so: the newcomer asks again.
+            # The member may have moved and be about to update its record, so let the new node retry.
             raise NotApplied(f"{raft_address} is the address of node {node_id}; if it is permanently lost, {remedy}")
         raise ChangeRefused(
             f"node {node_id} was announced at {raft_address}: start the node there with -i {node_id}, or {remedy}"
@@ -67,7 +71,7 @@ def ensure_vacant(node: Node, raft_address: str, *, is_swapping: bool = False) -
 
 
 def role_advice(node: Node, node_id: int) -> str:
-    """Return the end of the advice to replace a member by hand."""
+    """Return a suffix for manual replacement instructions if the member is a read replica, else ""."""
     if not node.members.is_replica(node_id):
         return ""
     return (

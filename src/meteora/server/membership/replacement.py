@@ -1,15 +1,15 @@
-"""The leader's rules for a node that has lost its data, and asks to replace its former self (`--auto-replace`).
+"""The leader's rules for replacing the previous instance of a node that lost its data (`--auto-replace`).
 
-The leader removes the former self, and then admits the node like any newcomer. It removes a member only if:
+The leader removes the previous instance, and then admits the node as a new member. It removes a member only if:
 
-- the member is the former self: the instance that the damaged directory names or, if there is no such name, the
-  member at the node's Raft address. So a node with a mistyped id removes nobody;
-- the node's present directory has never been a member. So a replaced instance never removes its successor;
-- the member has been silent for `SILENT_TIMEOUTS` election timeouts;
-- the other voters that answer are a majority of all voters. One of them has each acknowledged write.
+- the member is the previous instance: the one recorded in the corrupt directory or, without such a record, the member
+  at the node's Raft address. A mistyped id therefore removes no member;
+- the node's current directory has never been a member, so a replaced instance never removes its successor;
+- the member has been inactive for `SILENT_TIMEOUTS` election timeouts;
+- the other active voters form a quorum, so at least one of them has each acknowledged write.
 
-The node gets the role of its former self. No record has that role between the removal and the admission, so the node
-learns it from a trial, stores it, and states it in each later request.
+The node inherits the role of its previous instance. No member record holds that role between the removal and the
+admission, so the node learns it from a dry run, persists it, and sends it in each later request.
 """
 
 from typing import Final
@@ -19,13 +19,13 @@ from meteora.node import Member, Node
 from meteora.pb import peer_pb2
 
 SILENT_TIMEOUTS: Final = 5
-"""Election timeouts for which the leader must not have heard the former self."""
+"""Election timeouts for which the previous instance must have been inactive."""
 
 
 def former_self(node: Node, request: peer_pb2.JoinReq) -> int:
-    """Return the id of the member that the caller asks to replace; 0 if there is none.
+    """Return the node id of the member that the caller wants to replace, or 0 if there is none.
 
-    Raises `ChangeRefused` for a trial without one.
+    A dry run (`is_trial`) raises `ChangeRefused` instead of returning 0.
     """
     members = node.members
     instances = {each.instance_id for each in members.by_id.values()} | {instance for _, instance in members.removed}
@@ -48,9 +48,9 @@ def _is_former_self(member: Member, request: peer_pb2.JoinReq) -> bool:
 
 
 def ensure_replaceable(node: Node, former: int) -> None:
-    """Raise `NotApplied` unless the member `former` has been silent for long, and the others can do without it."""
+    """Raise `NotApplied` unless `former` has been inactive long enough and the active voters form a quorum."""
     members, settings = node.members, node.settings
-    # The leader stops hearing a member at least one election timeout after its last answer.
+    # A member counts as inactive no sooner than one election timeout after its last response.
     if node.leadership.silent_ticks(former) < (SILENT_TIMEOUTS - 1) * settings.election_ticks:
         raise NotApplied(
             f"node {former} at {members.by_id[former].raft_address} was recently active: the leader replaces it after "

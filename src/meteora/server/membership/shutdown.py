@@ -1,7 +1,7 @@
-"""The last step of a node before it stops: it leaves the cluster, transfers leadership, or does neither.
+"""Leaving the cluster or transferring leadership at shutdown.
 
-It says at once what it waits for and for how long at most, and in the end what came of it: a user who pressed
-Ctrl-C is waiting. The node stops in any case.
+The node logs each wait with its timeout, and any failure, because a user who pressed Ctrl-C is waiting. It stops
+regardless of the outcome.
 """
 
 import asyncio
@@ -13,16 +13,16 @@ from meteora.server.membership.changes import HAND_OVER_SECONDS
 from meteora.server.membership.cluster import Cluster
 
 LEAVE_SECONDS = 5.0
-"""To leave the cluster before stopping. Then the node stops as it is, and can be removed from elsewhere."""
+"""Timeout in seconds for leaving the cluster. After it the node stops, and can be removed through another member."""
 
 LAST_WORDS_SECONDS = 0.3
-"""For what a node that leaves has still to say: the others must learn that its removal is committed."""
+"""Seconds that a leaving node keeps running, so that the commit of its removal can propagate."""
 
 _log = get_logger("server")
 
 
 async def leave_or_transfer(node: Node, cluster: Cluster, *, leaves: bool) -> None:
-    """Leave the cluster, if told to; else hand leadership over, so that nobody has to notice that it is gone."""
+    """Leave the cluster if `leaves` is set. Otherwise transfer leadership, to avoid an election timeout."""
     if node.failed.done() or node.removed.done():
         return
     if leaves:
@@ -32,7 +32,7 @@ async def leave_or_transfer(node: Node, cluster: Cluster, *, leaves: bool) -> No
 
 
 async def transfer(node: Node) -> None:
-    """Hand leadership over, if this node leads and another one could."""
+    """Transfer leadership if this node is the leader and there is another voter."""
     if node.leads and not _is_last(node):
         _log.info("transferring leadership", gives_up_after_seconds=HAND_OVER_SECONDS)
         if not await node.leadership.hand_over(HAND_OVER_SECONDS):
@@ -43,7 +43,7 @@ async def _leave(node: Node, cluster: Cluster) -> None:
     has_left, cause = await _try_to_leave(node, cluster)
     if has_left:
         await asyncio.wait([node.removed], timeout=LAST_WORDS_SECONDS)
-        # The others have removed it, whether or not word of that has come back.
+        # The removal is committed, even if this node has not applied it.
         node.removal.note()
     elif _is_last(node):
         _log.info(
@@ -57,7 +57,7 @@ async def _leave(node: Node, cluster: Cluster) -> None:
 
 
 async def _try_to_leave(node: Node, cluster: Cluster) -> tuple[bool, str]:
-    """Whether this node has left, and if not, why."""
+    """Try to leave. Return whether that succeeded, and the error message, if any."""
     if _is_last(node):
         return False, ""
     _log.info("leaving the cluster: waiting for a quorum", gives_up_after_seconds=LEAVE_SECONDS)
@@ -68,5 +68,5 @@ async def _try_to_leave(node: Node, cluster: Cluster) -> tuple[bool, str]:
 
 
 def _is_last(node: Node) -> bool:
-    """Whether this node is the only voter: then it is the cluster."""
+    """Return whether this node is the only voter."""
     return node.members.configuration.voters == {node.node_id}

@@ -26,10 +26,10 @@ class LeadershipTransfer:
         self._forwarder = forwarder
 
     async def transfer(self, node_id: int, asked: Asked) -> None:
-        """Let `node_id` lead: it does when this returns, or did already.
+        """Transfer leadership to `node_id`, and return once it is the leader.
 
-        Raises `InvalidRequest`, `ChangeRefused` if it is no voter or is silent, `Unauthenticated` or
-        `PermissionDenied` if the caller may not make it, `NotApplied`, or `OutcomeUnknown`.
+        Raises `InvalidRequest`, `ChangeRefused` if the target is not an active voter, `Unauthenticated`,
+        `PermissionDenied`, `NotApplied`, or `OutcomeUnknown`.
         """
         if node_id == 0:
             raise InvalidRequest("node_id is missing: 0 is not a valid node id")
@@ -47,7 +47,7 @@ class LeadershipTransfer:
             _log.info("transferred leadership on request", leader=node_id)
 
     async def _find_ready(self, successor: int, deadline: float) -> None:
-        """Raises `ChangeRefused` if `successor` could not lead. A leader that is new has yet to hear of everybody."""
+        """Raise `ChangeRefused` unless `successor` is an active voter. Wait briefly, as this leader may be new."""
         loop = asyncio.get_running_loop()
         patience_ends_at = min(loop.time() + HEARD_SECONDS, deadline)
         while True:
@@ -69,7 +69,7 @@ class LeadershipTransfer:
             raise ChangeRefused(f"node {node_id} is {what}; choose one of the voters: {voters}")
 
     async def _hear_of_successor(self, before: int, successor: int, deadline: float) -> None:
-        """Until this node has heard who leads in place of `before`, so that its answer names the right one."""
+        """Wait until this node knows the new leader or the deadline passes, so that the response names it."""
         while before != successor and self._node.leader_id in (0, before):
             if asyncio.get_running_loop().time() >= deadline:
                 return

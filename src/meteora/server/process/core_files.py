@@ -1,9 +1,9 @@
-"""No core files: what a node has in memory, its keys and tokens among it, is not for who finds one."""
+"""Suppression of core dumps, which would expose the keys and tokens in a node's memory."""
 
 import resource
 
 
 def write_none() -> None:
-    """Has this process leave none, until somebody raises its limit again from outside (`prlimit --core`)."""
+    """Disable core dumps for this process. `prlimit --core` can enable them again."""
     _, hard = resource.getrlimit(resource.RLIMIT_CORE)
     resource.setrlimit(resource.RLIMIT_CORE, (0, hard))

@@ -1,8 +1,8 @@
-"""Keep the memory of long values, and of the buffers of TLS and responses, for the next ones.
+"""glibc malloc tuning that reuses the memory of large values, TLS buffers and responses.
 
-Each copy of a value of 32 MiB takes 45 ms of processor time in new memory, and 9 ms in memory that was used before:
-the system hands out new memory page by page. During a copy the event loop stands still, and with it the heartbeats.
-glibc returns the memory of each block above 32 MiB to the system at once, unless it is told not to.
+Copying a 32 MiB value takes 45 ms of CPU time in fresh memory, because of page faults, and 9 ms in reused memory. A
+copy blocks the event loop, and thus the heartbeats. By default, glibc returns each freed block above 32 MiB to the OS
+immediately.
 """
 
 import ctypes
@@ -10,15 +10,16 @@ import os
 from typing import Final
 
 LONG_BYTES: Final = 8 << 20
-"""Values from this length on need `KEPT_BYTES`."""
+"""Value size limit in bytes at or above which `KEPT_BYTES` applies."""
 
 USUAL_BLOCK_BYTES: Final = 4 << 20
 USUAL_KEPT_BYTES: Final = 16 << 20
-"""The longest block whose memory is kept, and all free memory that is kept, for shorter values. By glibc's own rule a
-busy node spends a twelfth of its time on new pages."""
+"""Minimum mmap and trim thresholds in bytes for smaller values. With glibc's defaults, a busy node spends a twelfth of
+its time on page faults.
+"""
 
 KEPT_BYTES: Final = 256 << 20
-"""Free memory that the process keeps at most, beyond the copies of a few long values."""
+"""Trim threshold in bytes for large values: enough free memory for several copies."""
 
 _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
@@ -29,7 +30,7 @@ _MAX_MMAP_THRESHOLD_BYTES: Final = 32 << 20 if ctypes.sizeof(ctypes.c_long) == 8
 
 
 def keep(max_value_bytes: int) -> None:
-    """Keep memory for values of this length. Does nothing with another C library."""
+    """Tune malloc for values up to this size. Does nothing without glibc."""
     if "CS_GNU_LIBC_VERSION" not in os.confstr_names:
         return
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None)
@@ -37,7 +38,7 @@ def keep(max_value_bytes: int) -> None:
         return
     is_long, block_bytes = max_value_bytes >= LONG_BYTES, max(USUAL_BLOCK_BYTES, 2 * max_value_bytes)
     if is_long or block_bytes > _MAX_MMAP_THRESHOLD_BYTES:
-        mallopt(_M_MMAP_MAX, 0)  # Blocks of any length come from the heap.
+        mallopt(_M_MMAP_MAX, 0)  # Allocate blocks of any size from the heap.
     else:
         mallopt(_M_MMAP_THRESHOLD, block_bytes)
     mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES if is_long else max(USUAL_KEPT_BYTES, 4 * max_value_bytes))

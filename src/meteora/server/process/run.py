@@ -1,4 +1,4 @@
-"""The process: one event loop, two signals, one node."""
+"""The entry point of the server process: the event loop, signal handling and the node's restart loop."""
 
 import asyncio
 import gc
@@ -22,24 +22,27 @@ from meteora.server.process import core_files, file_handles, long_buffers
 from meteora.server.process.service_manager import READY, STOPPING, ServiceManager
 
 YOUNG_OBJECTS = 50_000
-"""Containers that are allocated, and not freed, between two looks for garbage in cycles.
+"""Generation 0 threshold of the garbage collector, in net container allocations.
 
-A request makes none that stays; but a few hundred requests under way are a few thousand objects, and with Python's own
-700 they were looked through again and again: 9 of the 33 microseconds that a write took above HTTP."""
+A few hundred in-flight requests hold thousands of short-lived objects. Python's default of 700 scans them repeatedly,
+which cost 9 of the 33 microseconds that a write took above the HTTP layer.
+"""
 
 SWITCH_SECONDS = 0.0001
-"""How long a thread that has come back from the disk waits for a busy event loop. With Python's own 5 ms each round of
-the log spent most of its time waiting for its turn: 13,600 puts a second in the median of 8 runs, and 15,300 with this,
-in turns on one node. `Throttle.hurried` raises it during urgent work."""
+"""GIL switch interval in seconds: how long a thread that returns from disk I/O waits for a busy event loop.
+
+Python's default of 5 ms dominates each log write: one node served 13,600 puts per second with it, and 15,300 with this
+value (median of 8 runs). `Throttle.hurried` raises the interval during urgent work.
+"""
 
 _log = get_logger("config")
 
 
 def run(config: NodeConfig, warnings: Sequence[str] = (), on_started: Callable[[], None] = lambda: None) -> None:
-    """Run a node until it is told to stop, or is removed from its cluster.
+    """Run a node until it receives SIGINT or SIGTERM, or is removed from its cluster.
 
-    `warnings` are what is to be logged of how it was configured; `on_started` is for `Server`. Raises a
-    `MeteoraError` if the node can't start, or can't go on.
+    `warnings` are configuration warnings to log. `on_started` is passed to `Server`. Raises a `MeteoraError` if the
+    node can't start or fails.
     """
     unblock_stderr()
     configure(config.log_level, config.log_format, config.node_id or None, has_etcd_fields=config.has_etcd_flags)
@@ -53,7 +56,7 @@ def run(config: NodeConfig, warnings: Sequence[str] = (), on_started: Callable[[
     core_files.write_none()
     long_buffers.keep(config.max_request_bytes)
     file_handles.raise_limit()
-    # All objects that exist here stay, so the garbage collector need not check them again.
+    # The existing objects are permanent, so exclude them from garbage collection.
     gc.collect()
     gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS)
@@ -85,7 +88,7 @@ async def _serve(config: NodeConfig, on_started: Callable[[], None]) -> None:
 async def _serve_anew(
     config: NodeConfig, on_started: Callable[[], None], stop: asyncio.Event, manager: ServiceManager
 ) -> None:
-    """Serve, and start again as a new node after a removal, or with `--auto-replace` after damage to the data."""
+    """Serve, and restart as a new instance after a removal while down, or after corruption with `--auto-replace`."""
     damage: MeteoraError | None = None
     while True:
         server, damage = Server(config, on_started, lambda: manager.tell(READY), damage), None
@@ -101,10 +104,10 @@ async def _serve_anew(
 
 
 async def _serve_once(server: Server, config: NodeConfig, stop: asyncio.Event, manager: ServiceManager) -> bool:
-    """Serve until `stop`, or until the node can't go on. True if it is to be started again."""
+    """Serve until `stop` is set, or the node fails or is removed. Return whether to restart it."""
     starting, stopped = asyncio.create_task(server.start()), asyncio.create_task(stop.wait())
     try:
-        # A node that waits to be let into a cluster is still starting.
+        # Startup can wait indefinitely for admission, so a signal must interrupt it.
         await asyncio.wait((starting, stopped), return_when=asyncio.FIRST_COMPLETED)
         if not starting.done():
             return False

@@ -1,7 +1,7 @@
-"""Reports to systemd about the state of the process, by datagrams, for a unit with `Type=notify`.
+"""systemd notifications (sd_notify) for a unit with `Type=notify`.
 
-Nothing is sent where nobody asked for it. A manager that is busy, as systemd is while it reloads, is told when it
-listens again, and holds up no node until then.
+Nothing is sent without `NOTIFY_SOCKET`. A thread sends the notifications, so a busy service manager, such as systemd
+during a reload, does not block the node.
 """
 
 import asyncio
@@ -17,39 +17,39 @@ STOPPING: Final = "STOPPING=1"
 ALIVE: Final = "WATCHDOG=1"
 
 _PINGS_A_PERIOD: Final = 3
-"""So that one that comes late is not taken for a death."""
+"""Pings per watchdog period, so that one late ping does not trigger the watchdog."""
 
 LAST_SECONDS: Final = 1.0
-"""For a busy manager to take what a node that ends has told it."""
+"""Seconds to wait at exit for a busy service manager to accept pending notifications."""
 
 
 class ServiceManager:
-    """Where to tell it, and how often it wants to hear that the event loop is alive."""
+    """A client for the service manager's notification socket and watchdog."""
 
     def __init__(self, environment: Mapping[str, str] = os.environ) -> None:
         address = environment.get("NOTIFY_SOCKET", "")
-        # A name in the abstract name space begins with a zero, for which @ stands.
+        # A leading @ stands for the NUL byte of an abstract socket name.
         self._address = f"\0{address[1:]}" if address.startswith("@") else address
         self._watchdog_seconds = _watchdog_seconds(environment)
         self._lock = threading.Lock()
         self._untold: dict[str, None] = {}
-        """The first of them is being sent. A state that waits already is not told twice."""
+        """Pending states in order, without duplicates. The first is being sent."""
         self._sender: threading.Thread | None = None
 
     def tell(self, state: str) -> None:
-        """Send one state, after those before it. Never waits for a manager that is busy, never raises."""
+        """Queue a state notification. Never blocks on the service manager, and ignores send errors."""
         if not self._address:
             return
         with self._lock:
             is_sending = bool(self._untold)
             self._untold.setdefault(state)
         if not is_sending:
-            # A daemon: a manager that takes nothing must not keep the process from ending.
+            # A daemon thread, so that a stalled service manager cannot prevent the process from exiting.
             self._sender = threading.Thread(target=self._send_all, name="service manager", daemon=True)
             self._sender.start()
 
     def finish(self) -> None:
-        """Wait until all is sent, `LAST_SECONDS` at most; blocks."""
+        """Block until all notifications are sent, for at most `LAST_SECONDS`."""
         if self._sender is not None:
             self._sender.join(LAST_SECONDS)
 
@@ -64,15 +64,15 @@ class ServiceManager:
                 is_done = not self._untold
 
     async def stay_alive(self) -> None:
-        """Say again and again that the event loop runs, until cancelled; returns at once if nobody wants to know."""
+        """Ping the watchdog until cancelled. Return immediately if the watchdog is disabled."""
         while self._watchdog_seconds is not None:
             self.tell(ALIVE)
             await asyncio.sleep(self._watchdog_seconds / _PINGS_A_PERIOD)
 
 
 def _watchdog_seconds(environment: Mapping[str, str]) -> float | None:
-    """Within which a sign of life is expected from this process."""
-    # The variables may have been meant for a parent, as a shell.
+    """Return this process's watchdog timeout in seconds, or None if it has none."""
+    # The variables may be meant for a parent process, such as a shell.
     if environment.get("WATCHDOG_PID", str(os.getpid())) != str(os.getpid()):
         return None
     microseconds = environment.get("WATCHDOG_USEC", "")

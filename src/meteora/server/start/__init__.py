@@ -1,6 +1,6 @@
-"""The start of a node, up to its place in a cluster. The product and the simulation run the same code.
+"""Node startup, until the node is a cluster member. The server and the simulation run the same code.
 
-- `plan` decides: a pure function of the settings and of the findings in the data directory.
-- `steps` carries the plan out, on a `NodeDisk` (`disk`) and a `Host` (`host`).
-- `checks` asks the peers whether the directory is a copy, and keeps the member's record up to date.
+- `plan` chooses the next step, as a pure function of the configuration and the data directory's contents.
+- `steps` executes the plan on a `NodeDisk` (`disk`) and a `Host` (`host`).
+- `checks` queries the peers to detect a copied directory, and keeps the member record up to date.
 """

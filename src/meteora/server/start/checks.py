@@ -1,4 +1,4 @@
-"""The questions of a member to its peers: whether its directory is a copy, and whether they know it and its address."""
+"""Startup checks against the peers: copied directories, split brain, and the node's membership and address."""
 
 import shlex
 from collections.abc import Callable, Collection, Sequence
@@ -20,10 +20,10 @@ from meteora.transport.dialler import Dialler
 
 
 async def ensure_no_copy(config: NodeConfig, directory: DataDirectory, node: Node, search: PeerSearch) -> None:
-    """Raise `DataDirectoryError` if this directory's member runs elsewhere, or a peer knows of a newer directory.
+    """Raise `DataDirectoryError` if this member is running elsewhere, or a peer shows that its directory is stale.
 
-    The node must not have started, and the Raft port must not be open yet: an answer at its own address then comes
-    from another process. A copy of a cluster's only member is a cluster of its own, unless it is meant to join.
+    Call this before the node starts and the Raft port opens, so that any response comes from another process. A copy of
+    a sole member is an independent cluster, unless it is configured to join.
     """
     is_alone = node.members.by_id.keys() == {node.node_id}
     places = await search.look() if config.peers_to_ask or not is_alone else []
@@ -46,15 +46,16 @@ async def ensure_no_copy(config: NodeConfig, directory: DataDirectory, node: Nod
 
 
 async def ensure_only_cluster(config: NodeConfig, directory: DataDirectory, node: Node, dialler: Dialler) -> None:
-    """Raise `DataDirectoryError` if a lone member finds another cluster at an address of -p or --initial-cluster.
+    """Raise `DataDirectoryError` if a sole member finds another cluster at a -p or --initial-cluster address.
 
-    etcd's runbook restores a snapshot on every member, and here each restore makes a cluster. So does each copy of a
-    restored directory, under one cluster id. The Raft port must be open, and the KV port not yet: then of two nodes
-    that start together, one at least finds the other.
+    etcd's runbook restores a snapshot on every member, but in Meteora each restore creates a separate cluster. So does
+    each copy of a restored directory, with the same cluster id. Call this after the Raft port opens and before the KV
+    port does. If two nodes start together, at least one then finds the other.
 
-    The directory remembers those addresses until they answer otherwise, or leave the flags. A service manager keeps
-    restarting a refused node, which must not take over when the other cluster is down. Such a node also
-    asks before it opens its Raft port, so that no empty node joins it, and the other cluster does not find it.
+    The conflicting addresses are persisted until they respond without a conflict or are removed from the flags. A
+    service manager keeps restarting a refused node, which must not take over when the other cluster is down. Such a
+    node also runs this check before it opens its Raft port, so that no empty node joins it and the other cluster does
+    not find it.
     """
     instance_id, members = node.settings.instance_id, node.members
     # A node that was only announced has no instance id, and does not keep this one from committing alone.
@@ -65,9 +66,9 @@ async def ensure_only_cluster(config: NodeConfig, directory: DataDirectory, node
     replies = await ask_peers(dialler, config) if asked else {}
     if node.failed.done():
         return  # The caller reports that failure, and --auto-replace may repair it.
-    # A node may have joined meanwhile, and a removed one may not know it yet.
+    # A node may have joined during the probe, and a removed node may not know of its removal.
     known = node.members.instance_ids - {instance_id}
-    own_run = node.settings.run_id  # An address may lead to this very process.
+    own_run = node.settings.run_id  # An address may point to this process.
     found = [
         place
         for place, reply in replies.items()
@@ -97,10 +98,10 @@ async def confirm_membership(
     has_just_joined: bool,
     disconnected: Callable[[], Collection[int]],
 ) -> None:
-    """Ask the other members again to admit this node if none has spoken to it; then tell them each new address of it.
+    """Repeat the join request until the node knows the membership, then keep its recorded address current.
 
-    `disconnected` gives the peers without a stream. A node that the cluster does not admit after all notes its removal,
-    and so stops.
+    `disconnected` returns the peers without a stream. If the cluster refuses the join, the node records its removal and
+    stops.
     """
     dialler, must_be_added = host.dialler, config.initial_cluster_state is not None
     request = join_request(config, node.settings.instance_id, host.release, needs_announcement=must_be_added)

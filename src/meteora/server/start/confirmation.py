@@ -1,11 +1,12 @@
-"""The peers' verdict on a state that did not name its member at a start.
+"""Peer confirmation of a state that did not list this node as a member at startup.
 
-Such a state is from before the member's admission, or of another cluster. Beside a cut log, the two look alike, and the
-replay can make either name the member. So the start notes the state's members as unconfirmed (`witnesses` on the wire), and the node stays closed
-(`meteora.node.disk.belonging`). The state is this cluster's if the cluster knows them as members or former members.
+Such a state either predates the node's admission or belongs to another cluster. With a truncated log the two look
+alike, and replay can add the node to either. Startup therefore records the state's members as unconfirmed members
+(`witnesses` on the wire), and the node stays closed to clients (`meteora.node.disk.belonging`). The state belongs to
+this cluster if the cluster knows them all as current or former members.
 
-Releases up to 0.5.0 give no verdict. Such a peer confirms the state only by being a witness. If no witness is a voter
-any more, none need ever answer, and the node opens unless a peer objects.
+Releases up to 0.5.0 return no verdict. Such a peer confirms the state only by being one of the unconfirmed members. If
+none of those is still a voter, they may never respond, so the node opens once a quorum responds without objection.
 """
 
 import asyncio
@@ -20,13 +21,13 @@ from meteora.pb import peer_pb2
 from meteora.server.membership.finding import Ask
 
 PAUSE_SECONDS: Final = 0.5
-"""Seconds between two rounds of questions."""
+"""Seconds between polls of the peers."""
 
 _log = get_logger("server")
 
 
 async def wait_for_confirmation(node: Node, cluster_id: int, unconfirmed_members: Set[int], ask: Ask) -> bool:
-    """Ask the peers until they confirm the state. Return False if the node stops first. Raises `StateDiverged`."""
+    """Poll the peers until they confirm the state. Return False if the node stops first. Raises `StateDiverged`."""
     request = peer_pb2.MeetReq(
         cluster_id=cluster_id, instance_id=node.settings.instance_id, witnesses=unconfirmed_members
     )
@@ -50,9 +51,9 @@ async def wait_for_confirmation(node: Node, cluster_id: int, unconfirmed_members
 def is_confirmed(
     unconfirmed_members: Set[int], replies: Collection[peer_pb2.MeetReply], members: Members, instance_id: int
 ) -> bool:
-    """Return whether the replies to the node `instance_id` confirm its state. Raise `StateDiverged` for a foreign one.
+    """Return whether the replies confirm the state of `instance_id`. Raise `StateDiverged` if it is foreign.
 
-    A majority must answer, because a closed peer may have got the same foreign state.
+    A quorum must respond, because a peer that is closed to clients may have received the same foreign state.
     """
     verdicts = {reply.knows_witnesses for reply in replies if reply.HasField("knows_witnesses")}
     if False in verdicts or not members.instance_ids >= {instance_id, *unconfirmed_members}:

@@ -32,7 +32,7 @@ _log = get_logger("server")
 
 
 def etcd_trace_of(config: NodeConfig, root: Path) -> str:
-    """Return `trace_of_etcd` for a node's data directory, or etcd's default directory if that one has the data."""
+    """Return etcd's default directory if it is separate and may hold data, else the result of `trace_of_etcd`."""
     for default in config.etcd_default_directories:
         if _may_have_data(default) and os.path.realpath(default) != os.path.realpath(root):
             return str(default.absolute())
@@ -50,7 +50,7 @@ def _may_have_data(root: Path) -> bool:
 def lock_directory(config: NodeConfig, *, is_damaged: bool) -> DataDirectory:
     """Lock the data directory. Raises `DataDirectoryError`."""
     path = config.data_directory
-    # This refusal comes before the lock, whose file would keep a restore out of the directory.
+    # Check before locking, because the lock file would block a restore into the directory.
     trace = "" if config.peers_to_ask else etcd_trace_of(config, path)
     with directory_errors(path):
         if trace and not has_etcd_data(path) and not has_member_files(path):
@@ -61,7 +61,7 @@ def lock_directory(config: NodeConfig, *, is_damaged: bool) -> DataDirectory:
 
 
 class NodeDisk:
-    """The disk of one run of a node."""
+    """A node's storage for one run."""
 
     def __init__(self, directory: DataDirectory) -> None:
         self.directory = directory
@@ -81,7 +81,7 @@ class NodeDisk:
         return log, state_machine, self.new_snapshots(parts, log, state_machine)
 
     def make_log(self, node_id: int) -> None:
-        """Make the log before there is a cluster: a member without a log is then known to have lost it."""
+        """Create the log before joining a cluster, so that a member without a log is known to have lost it."""
         with self.opened_log() as log:
             last_index = log.last_index()
         if last_index:
@@ -92,7 +92,7 @@ class NodeDisk:
             )
 
     async def run(self, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
-        """Run work on the directory in a thread. After a cancellation, wait for its end: the directory closes next."""
+        """Run a function in a thread. Wait for it even when cancelled, because the directory closes next."""
         working = asyncio.ensure_future(asyncio.to_thread(function, *arguments))
         try:
             return await asyncio.shield(working)
@@ -100,17 +100,17 @@ class NodeDisk:
             await asyncio.gather(working, return_exceptions=True)
 
     def has_log(self) -> bool:
-        """Return whether a log was ever made, in any format."""
+        """Return whether a log exists, in any format."""
         return has_log(self.directory.raft_path)
 
     def migrate_log(self) -> None:
-        """Bring the log to the format of this release. Blocks."""
+        """Migrate the log to this release's format. Blocks."""
         if migrate_log(self.directory):
             _log.info("migrated the log format: older releases can no longer use this directory")
 
     @contextmanager
     def opened_log(self, applied_index: int = 0) -> Iterator[RaftLog]:
-        """Yield the log, made if it is missing."""
+        """Open the log, creating it if necessary."""
         with (
             closing(DiskThread("raft log")) as thread,
             closing(RaftLog.open(self.directory.raft_path, thread, applied_index)) as log,
@@ -118,13 +118,13 @@ class NodeDisk:
             yield log
 
     def open_state(self) -> StateMachine:
-        """Open the state that the log continues."""
+        """Open the current state machine."""
         return StateMachine.open(current_state_path(self.directory.path))
 
     def new_snapshots(self, parts: AsyncExitStack, log: RaftLog, state_machine: StateMachine) -> Snapshots:
-        """Return the node's snapshots. `parts` ends their thread."""
+        """Create the node's snapshot manager. Closing `parts` stops its thread."""
         return Snapshots(self.directory.path, log, state_machine, parts.enter_context(closing(DiskThread("snapshots"))))
 
     def space(self) -> DiskSpace:
-        """Measure the disk. Blocks."""
+        """Measure the disk space. Blocks."""
         return disk_space(self.directory.path)

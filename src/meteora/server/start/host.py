@@ -13,19 +13,19 @@ from meteora.transport.dialler import Dialler
 from meteora.transport.interface import Identity, Inbox, Transport
 
 Reception = Callable[[Newcomer], AbstractAsyncContextManager[None]]
-"""Answers other nodes on the Raft port, for as long as the block lasts."""
+"""A context manager factory that serves a `Newcomer` on the Raft port for the duration of the block."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Host:
-    """The surroundings of a node, besides its disk."""
+    """A node's environment, apart from its disk."""
 
     dialler: Dialler
     reception: Reception
     new_transport: Callable[[Identity, Inbox, Callable[[], str]], Transport]
-    """Its last argument gives the Raft address that the node states to its peers."""
+    """The transport factory. Its last argument returns the Raft address that the node advertises."""
     has_proven_peers: bool
-    """Whether only nodes with a peer's certificate reach the Raft port."""
+    """Whether the Raft port requires a peer certificate."""
     release: Release = OWN_RELEASE
     clock: Callable[[], float] = seconds_awake_or_not
     wall_clock: Callable[[], float] = time.time

@@ -1,6 +1,6 @@
-"""Decide whether a node goes on in its cluster, joins one, founds one, or must not start.
+"""The startup decision: resume as a member, join a cluster, bootstrap one, or refuse to start.
 
-Rule: this module does no I/O. It has every refusal that the settings and the data directory alone justify.
+This module does no I/O. It contains the startup checks that depend only on the configuration and on `Findings`.
 """
 
 import shlex
@@ -14,45 +14,45 @@ from meteora.storage.etcd_files import HIDDEN, MARK, is_mark
 from meteora.storage.identity import Identity
 
 MAX_DAMAGED_STATES: Final = 3
-"""Damaged states in one data directory. More would fill a disk that keeps damaging them."""
+"""Maximum corrupt states kept in one data directory, so that a faulty disk does not fill up with them."""
 
 
 class Findings(NamedTuple):
-    """The facts about a data directory that decide a start."""
+    """The facts about a data directory that determine the startup plan."""
 
     identity: Identity | None = None
     former: Identity | None = None
-    """The identity of the state that was set aside last. Only a directory without a cluster has it read."""
+    """The identity of the most recently set-aside state. Read only if the directory has no cluster."""
     has_log: bool = False
     has_only_etcd: bool = False
-    """Whether the directory has etcd's data, and no member's."""
+    """Whether the directory has etcd data and is not yet part of a Meteora cluster."""
     etcd_trace: str = ""
-    """A directory with data of etcd that no swap would find, such as `.member`, or the mark of a former member."""
+    """The path of etcd data that a migration would miss, such as `.member`, or of a former member's marker."""
     old_data: str = ""
     """A directory in which a runbook has set data aside."""
     damage: MeteoraError | None = None
-    """The damage that has ended the last run of a node with `--auto-replace`."""
+    """The corruption error that ended the previous run of a node with `--auto-replace`."""
     damaged_states: Sequence[str] = ()
-    """The names of the states that were set aside as damaged."""
+    """The names of the states that were set aside as corrupt."""
 
 
 class Plan(Enum):
-    """The next step of a start."""
+    """The next startup step."""
 
     GO_ON = auto()
-    """The directory is a member's."""
+    """Resume as an existing member."""
     REPLACE = auto()
-    """Set the damaged state aside, once the cluster can do without it. Then plan again."""
+    """Set the corrupt state aside once the cluster can replace this member. Then plan again."""
     LEAVE_BEHIND = auto()
     """Set the state of a removed member aside. Then plan again."""
     SWAP = auto()
-    """Make a cluster of etcd's data, with the other members of etcd."""
+    """Migrate etcd's data in place, together with the other etcd members."""
     JOIN = auto()
-    """Ask the given peers for admission."""
+    """Join through the configured peers."""
     MEET = auto()
-    """Ask all nodes of `--initial-cluster`: join their cluster, or found it if they have none."""
+    """Probe all nodes in `--initial-cluster`, then join their cluster or bootstrap one."""
     FOUND = auto()
-    """Found a cluster of one."""
+    """Bootstrap a single-node cluster."""
 
 
 def plan_start(config: NodeConfig, found: Findings) -> Plan:
@@ -70,7 +70,7 @@ def plan_start(config: NodeConfig, found: Findings) -> Plan:
     if identity.removed:
         return Plan.LEAVE_BEHIND
     if not found.has_log:
-        # Without its log, this node could vote twice, and deny what it has acknowledged.
+        # Without its log, this node could vote twice in a term and lose acknowledged entries.
         raise DirectoryDamaged(
             f"data directory {config.data_directory} belongs to a member, but its log, raft/, is gone, along with its "
             f"votes and acknowledged entries. To rejoin, run meteora leave -i {identity.node_id} against another "
@@ -105,13 +105,13 @@ def _plan_of_newcomer(config: NodeConfig, found: Findings) -> Plan:
 
 
 def needs_announcement(config: NodeConfig, former: Identity | None) -> bool:
-    """Return whether the node must have been added. A service manager restarts one that was removed on purpose."""
+    """Return whether the node must be added before it joins, so that a restart cannot undo its removal."""
     state = config.initial_cluster_state
     return state == "existing" if former is None else state is not None and former.removed
 
 
 def ensure_may_found(config: NodeConfig, found: Findings) -> None:
-    """Raise `DataDirectoryError` or `ConfigurationError` if this node must found no cluster."""
+    """Raise `DataDirectoryError` or `ConfigurationError` if this node must not bootstrap a cluster."""
     if found.etcd_trace:
         raise beside_etcd_error(config, found.etcd_trace)
     if found.old_data:
@@ -126,7 +126,7 @@ def ensure_may_found(config: NodeConfig, found: Findings) -> None:
 
 
 def ensure_usable(config: NodeConfig, identity: Identity) -> None:
-    """Raise `DataDirectoryError` if a mark in the identity keeps the node from starting."""
+    """Raise `DataDirectoryError` if a flag in the stored identity forbids starting the node."""
     path = config.data_directory
     if identity.recovering:
         raise DataDirectoryError(
@@ -145,12 +145,12 @@ def _ensure_room_for_damage(damage: MeteoraError, earlier: Sequence[str]) -> Non
 
 
 def not_replaced_error(damage: MeteoraError, cause: str) -> DataDirectoryError:
-    """Return the error of a node that keeps its damaged state."""
+    """Return the error for corruption that `--auto-replace` could not repair."""
     return DataDirectoryError(f"{str(damage).removesuffix('.')}. --auto-replace has changed nothing, because {cause}")
 
 
 def removed_error(config: NodeConfig, identity: Identity) -> DataDirectoryError:
-    """Return the error of a node that was removed from its cluster, and is not told which one to join."""
+    """Return the error for a removed node that has no configured peers to rejoin through."""
     known = f" (last known: {', '.join(identity.peers)})" if identity.peers else ""
     return DataDirectoryError(
         f"node {identity.node_id} was removed from cluster {identity.cluster_id:016x}; to rejoin, start it with -p "
@@ -160,7 +160,7 @@ def removed_error(config: NodeConfig, identity: Identity) -> DataDirectoryError:
 
 
 def beside_etcd_error(config: NodeConfig, trace: str) -> DataDirectoryError:
-    """Return the error of a node that would found an empty cluster beside etcd's data."""
+    """Return the error for a node that would bootstrap an empty cluster despite traces of existing data."""
     path = config.data_directory
     if trace == MARK:
         return DataDirectoryError(

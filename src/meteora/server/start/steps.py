@@ -1,7 +1,7 @@
-"""Carry out the plan of a start, until the data directory is that of a cluster's member.
+"""Execution of the startup plan, until the data directory belongs to a cluster member.
 
-Rule: each step notes its result in the data directory only when it is final. So after a crash, the next start makes the
-same plan, and repeats the step.
+Each step persists its result only when it is final. After a crash, the next start therefore makes the same plan and
+repeats the step.
 """
 
 import asyncio
@@ -36,7 +36,9 @@ from meteora.storage.identity import Identity
 from meteora.storage.layout import old_data_in
 
 JOIN_SECONDS: Final = 2 * ATTEMPT_SECONDS
-"""For each member that `--initial-cluster` has led to: a trial and a request. Then the node asks the list again."""
+"""Join timeout in seconds per member found through `--initial-cluster`: enough for a dry run and a request. After it,
+the node probes the list again.
+"""
 
 _log = get_logger("server")
 
@@ -45,9 +47,10 @@ class Start:
     """One start of a node. The caller closes `swap`."""
 
     def __init__(self, config: NodeConfig, disk: NodeDisk, damage: MeteoraError | None = None) -> None:
-        """Make the first plan, and write nothing. Raises as `plan_start`.
+        """Make the initial plan without writing anything. Raises the errors of `plan_start`.
 
-        With the `damage` that has ended its last run, the node sets its state aside and replaces its former self.
+        `damage` is the corruption error that ended the previous run. If it is given, the node sets its state aside and
+        replaces its previous instance.
         """
         self.disk = disk
         self._directory = disk.directory
@@ -60,7 +63,7 @@ class Start:
             self.swap.close()
             raise
         self.has_joined = False
-        """Whether the node has joined its cluster in this start."""
+        """Whether the node joined its cluster during this startup."""
 
     @property
     def waits_for_peers(self) -> bool:
@@ -102,9 +105,9 @@ class Start:
         )
 
     async def _set_aside(self, config: NodeConfig, host: Host) -> None:
-        """Set the state aside; a damaged one only once the cluster can do without this directory's member.
+        """Set the state aside. If it is corrupt, first wait until the cluster can replace this member.
 
-        Until then that state stays in place: if more members are lost, it may be the best that is left.
+        A corrupt state stays in place until then, because it may be the best remaining copy if more members are lost.
         """
         if self._damage is None:
             aside = self._directory.set_aside(datetime.now(UTC))
@@ -127,13 +130,13 @@ class Start:
             )
 
     async def _begin(self, config: NodeConfig, host: Host) -> None:
-        """Give a directory without a cluster an identity, and join or found a cluster."""
+        """Create the directory's identity if necessary, and join or bootstrap a cluster."""
         directory, found = self._directory, self._findings()
         identity = directory.identity or directory.create_identity(config.node_id, _new_id())
         # Absolute, because a relative path from the wrong working directory is a common mistake.
         _log.info("no member data in the data directory", directory=str(config.data_directory.absolute()))
         if config.node_id not in (ANY_NODE_ID, identity.node_id):
-            # No cluster has admitted it under the old id. The node with the new id needs an instance id of its own.
+            # No cluster has admitted the node under its old id. A new node id needs a new instance id.
             self.disk.make_log(identity.node_id)
             identity = directory.create_identity(config.node_id, _new_id())
         if found.former is not None and found.former.removed:
@@ -142,7 +145,7 @@ class Start:
             await self._join(config, host, identity, config.peers_to_ask)
             return
         while self._plan is Plan.MEET and (members := await _meet(config, host, identity, found)):
-            # These members may be gone for good, and the others of the list may wait for this node's answer.
+            # Time out, because these members may be lost while other listed nodes wait for this node's response.
             with suppress(TimeoutError):
                 async with asyncio.timeout(JOIN_SECONDS * len(members)):
                     await self._join_listed(config, host, identity, members, found)
@@ -161,7 +164,7 @@ class Start:
         """Join through the members that expect this node. If none does, the node must have been added."""
         causes = {address: why_unexpected(config, reply) for address, reply in members.items()}
         expecting = [address for address, cause in causes.items() if cause is None]
-        # A node beside .member was a member of etcd, where the flags may have been stale for long.
+        # A node with .member was an etcd member, whose flags may have been stale for a long time.
         if expecting or found.etcd_trace.partition("/")[0] == HIDDEN:
             await self._join(config, host, identity, expecting or list(members))
             return
@@ -180,7 +183,7 @@ class Start:
         self.disk.make_log(identity.node_id)
         must_be_added = is_unexpected or needs_announcement(config, former)
         request = join_request(config, identity.instance_id, host.release, needs_announcement=must_be_added)
-        # The directory of a member that was removed never removes that member's successor.
+        # A removed member must never replace its own successor.
         request.replaces = config.auto_replace and not (former and former.removed)
         request.former_instance_id = former.instance_id if former and request.replaces else 0
         if request.replaces and await self._has_former_self(config, host, members, request.former_instance_id):
@@ -194,9 +197,10 @@ class Start:
     async def _has_former_self(
         self, config: NodeConfig, host: Host, members: Sequence[str], former_instance_id: int
     ) -> bool:
-        """Return whether the node takes a member's place, and so has that member's role and needs no announcement.
+        """Return whether the node replaces a member, and so inherits its role and need not be added first.
 
-        The mark of a new member keeps both: once the leader has removed the former self, no record has them.
+        The catch-up marker persists both facts, because the member record is gone once the previous instance is
+        removed.
         """
         if self._directory.replaces_replica is None:
             with suppress(JoinRefused):
@@ -211,16 +215,16 @@ class Start:
         member = member_of(join_request(config, identity.instance_id, host.release))._replace(promote=False)
         with self.disk.opened_log() as log:
             await create_cluster(log, identity.node_id, member, host.release.level)
-        # The identity comes last: until it names a cluster there is none, and the next start repeats all of this.
+        # Write the cluster id last. Until then no cluster exists, and a restart repeats the bootstrap.
         cluster_id = _new_id()
         self._directory.set_cluster(cluster_id, founder=True)
         _log.info("created a cluster", cluster=f"{cluster_id:016x}")
 
 
 async def _meet(config: NodeConfig, host: Host, identity: Identity, found: Findings) -> dict[str, peer_pb2.MeetReply]:
-    """Return the answers of members by Raft address; none if this node is to found a cluster."""
+    """Return the members' responses by Raft address, or an empty dict if this node should bootstrap."""
     left = None if found.former is None else Former(found.former.cluster_id, found.former.peers)
-    # The other nodes of the list ask this one the same question at the same time.
+    # The other listed nodes probe this node at the same time.
     newcomer = Newcomer(
         identity.instance_id, config.initial_cluster, left, etcd_trace=found.etcd_trace, old_data=found.old_data
     )
@@ -229,7 +233,7 @@ async def _meet(config: NodeConfig, host: Host, identity: Identity, found: Findi
 
 
 def _trial(config: NodeConfig, host: Host, former_instance_id: int) -> peer_pb2.JoinReq:
-    """Return the request that asks whether the node could replace its former self, and changes nothing."""
+    """Return a dry-run request that checks whether the node could replace its previous instance."""
     request = join_request(config, 0, host.release)
     request.replaces = request.is_trial = True
     request.former_instance_id = former_instance_id

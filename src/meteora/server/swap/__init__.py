@@ -1,7 +1,8 @@
-"""The start of a cluster on etcd's own data directories.
+"""In-place migration: starting a cluster on etcd's own data directories.
 
-`rule` says whose database has all acknowledged writes, and `comparison` whose data the others confirm. `agreement` lets
-the members choose one such *source*.
-`moving` runs these, with the questions of `asking`, and resumes from the file of `note`. `start` has all steps.
-`reach` finds stale peer URLs. `forecast` and `host_forecast` run the same checks while etcd serves.
+- `rule` determines which databases have all acknowledged writes, and `comparison` which ones a quorum confirms.
+- `agreement` lets the members choose one such database as the *source*.
+- `moving` drives that protocol with the RPCs in `asking`, and resumes from the file in `note`.
+- `start` integrates the migration into node startup, and `reach` detects stale peer URLs.
+- `forecast` and `host_forecast` run the same checks while etcd is still serving.
 """

@@ -1,18 +1,18 @@
-"""How the members of an etcd cluster choose the one whose data the new cluster begins with. No I/O.
+"""The protocol by which former etcd members choose the source of the new cluster's data. No I/O.
 
-Each node has barred etcd, shows its `Standing`, and reads those of the others again and again:
+Each node blocks etcd with a guard file, publishes its status (`Standing`), and polls the status of its peers:
 
-1. A node whose data is whole, confirmed, and the best that it sees becomes a *candidate*: it draws a ballot, and
-   converts.
-2. A voter that a converted candidate covers *pledges* itself to that ballot, durably. A candidate pledges to no other.
-3. A candidate with the pledges of a majority, its own included, founds the cluster. All others join it.
+1. A node whose data is complete, confirmed and the best that it sees becomes a *candidate*. It picks a random ballot
+   and converts its data.
+2. A voter whose log a converted candidate covers durably *pledges* to that ballot. A candidate does not pledge.
+3. A candidate with pledges from a quorum, counting itself, bootstraps the cluster. All other nodes join it.
 
 Rules:
 
-- Only a pledge counts for the majority, because a node without one may lift its bar at any time.
-- A pledge ends only when its candidate answers without that ballot, and in no cluster. No ballot comes twice. So two
-  majorities never exist together, and none loses a member after its candidate has counted it.
-- A pledged node neither refuses nor lifts its bar.
+- Only pledges count toward the quorum, because a node without one may unblock etcd at any time.
+- A pledge is released only when its candidate responds with neither that ballot nor a cluster. Ballots are never
+  reused. So two quorums never coexist, and none loses a member that its candidate has counted.
+- A pledged node neither refuses the migration nor unblocks etcd.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -34,28 +34,28 @@ CURE_OF_CONFLICT: Final = "Restore one snapshot on all members, or move the wron
 
 
 class Pledge(NamedTuple):
-    """A node's promise to keep etcd barred, and to follow one candidate."""
+    """A node's promise to keep etcd blocked and to follow one candidate."""
 
     ballot: int = 0
-    """0 if there is none."""
+    """The candidate's ballot, or 0 for no pledge."""
     member_id: int = 0
 
 
 class Act(Enum):
-    """A step of this node as a candidate."""
+    """An action that this node takes as a candidate."""
 
     CONVERT = auto()
     FOUND = auto()
 
 
 class Wait(NamedTuple):
-    """The node asks again."""
+    """The decision to poll the peers again."""
 
     cause: str
 
 
 class Join(NamedTuple):
-    """The cluster exists."""
+    """The decision to join an existing cluster."""
 
     cluster_id: int
     origin: Report
@@ -63,7 +63,7 @@ class Join(NamedTuple):
 
 
 class Agreement:
-    """One node's part."""
+    """One node's state in the protocol."""
 
     def __init__(
         self,
@@ -75,7 +75,7 @@ class Agreement:
         *,
         keys_at: Callable[[int], int],
     ) -> None:
-        """`store` makes a pledge durable. `draw` returns a new ballot, which is not 0. `keys_at` gives a digest."""
+        """`store` persists a pledge, `draw` returns a new non-zero ballot, and `keys_at` a revision's key digest."""
         self.standing = Standing(report=report, pledge=pledge.ballot)
         self._report = report
         self._instance_id = instance_id
@@ -84,33 +84,34 @@ class Agreement:
         self._draw = draw
         self._keys_at = keys_at
         self._seen: dict[int, Standing] = {}
-        """The last standing of each other member. Its difference still counts while it is silent."""
+        """The last status of each peer, so that a mismatch still counts while the peer is unreachable."""
         self._known = {member.address for member in report.members}
 
     @property
     def addresses(self) -> Collection[str]:
-        """The Raft addresses to ask at. This member may lack the last changes of the members."""
+        """The Raft addresses to poll, including those learned from peers: the local membership may be stale."""
         return self._known
 
     @property
     def revisions(self) -> set[int]:
-        """The revisions at which to ask for digests."""
+        """The revisions for which to request digests."""
         return {self._report.revision, *(each.report.revision for each in self._seen.values())}
 
     def is_ahead_of(self, replies: Mapping[str, MeetReply]) -> bool:
-        """Return whether other members answer, and none of them has this one's last revision."""
+        """Return whether at least one peer responded, and all that did are behind this member's revision."""
         others = [each.standing.report.revision for each in replies.values() if each.instance_id != self._instance_id]
         return bool(others) and max(others) < self._report.revision
 
     def shown(self, revisions: Iterable[int]) -> Standing:
-        """Return this node's answer to a node that asks for the digests at some revisions."""
+        """Return this node's status with the digests at the requested revisions."""
         return with_digests(self.standing, self._keys_at, revisions)
 
     def decide(self, replies: Mapping[str, MeetReply], *, is_patient: bool, obstacle: str = "") -> Act | Wait | Join:
-        """Take one round of answers, by address. `is_patient`: a silent voter may be just starting.
+        """Return the next step for one round of responses, which are keyed by address.
 
-        An `obstacle` that the node has found by itself forbids a new cluster, but not joining one.
-        Raises `DataDirectoryError` if the node refuses.
+        `is_patient` means to wait for unresponsive voters, which may still be starting. `obstacle` is a locally
+        detected blocker that prevents bootstrapping but not joining. Raises `DataDirectoryError` if the node refuses to
+        migrate.
         """
         others = [reply for reply in replies.values() if reply.standing.HasField("report")]
         others = [reply for reply in others if reply.instance_id != self._instance_id]
@@ -128,7 +129,7 @@ class Agreement:
             self._refuse(refusal)
         return self._compare(standings, is_patient=is_patient)
 
-    # The cluster exists
+    # Existing clusters
 
     def _cluster_in(self, replies: Mapping[str, MeetReply]) -> Join | None:
         found = {address: reply for address, reply in replies.items() if self._is_successor(reply)}
@@ -139,7 +140,7 @@ class Agreement:
         return Join(first.cluster_id, first.origin, addresses)
 
     def _is_successor(self, reply: MeetReply) -> bool:
-        """Return whether a node's cluster began with data that has all of this member's."""
+        """Return whether the peer's cluster was created from data that includes all of this member's."""
         origin, own = reply.origin, self._report
         is_other = conflict(origin, own) or have_other_keys(origin, own)
         return has_log(origin) and own.revision <= origin.revision and not is_other
@@ -177,7 +178,7 @@ class Agreement:
         return None
 
     def _loss(self, standings: Collection[Standing]) -> str | None:
-        """Return why no database is whole, once all voters have answered."""
+        """Return an error message if all voters have responded and no database is provably complete."""
         reports = [self._report, *(standing.report for standing in standings)]
         if self._silent(reports) or not self._known or any(is_whole(report, reports) for report in reports):
             return None
@@ -196,7 +197,7 @@ class Agreement:
         newest = max(reports, key=lambda report: report.applied_index)
         return voters_of(newest) - {report.member_id for report in reports}
 
-    # The choice
+    # Source selection
 
     def _compare(self, standings: Collection[Standing], *, is_patient: bool) -> Act | Wait:
         self._seen |= {each.report.member_id: each for each in standings}
@@ -218,7 +219,7 @@ class Agreement:
         return self._choose(undisputed, sources, is_patient=is_patient)
 
     def _doubt(self, comparison: Comparison, reports: Collection[Report]) -> Wait:
-        """Wait for the voters that could confirm a database. Refuse if all have answered."""
+        """Wait for the voters that could confirm a database. Refuse to migrate if all have responded."""
         if cause := comparison.tie or "; ".join(comparison.outvoted.values()):
             cure = "start etcd again, and replace the member whose data is wrong, as meteora check-etcd shows"
         elif earlier := ", ".join(name_of(each) for each in reports if not each.HasField("digests")):
@@ -231,7 +232,7 @@ class Agreement:
         return Wait(f"{cause}: start Meteora on {silent}. If you can't, {cure}")
 
     def _choose(self, standings: Collection[Standing], sources: Collection[Report], *, is_patient: bool) -> Act | Wait:
-        """Take the next step. `sources` are the reports that are whole and confirmed."""
+        """Return the next step. `sources` are the reports of the complete and confirmed databases."""
         own, reports = self.standing, [self._report, *(standing.report for standing in standings)]
         rival = max((each for each in standings if each.ballot), key=lambda each: _rank(each.report), default=None)
         if self._report not in sources:

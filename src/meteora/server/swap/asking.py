@@ -1,4 +1,4 @@
-"""The questions between nodes that have etcd's data, and their answers."""
+"""The status exchange between nodes during an in-place migration."""
 
 import asyncio
 from collections.abc import Callable, Iterable
@@ -14,14 +14,14 @@ from meteora.server.swap.reach import Reach
 from meteora.transport.dialler import Dialler
 
 MAX_REVISIONS: Final = 256
-"""Digests in one answer: more than a cluster has members."""
+"""Maximum revisions served per digest request: more than a cluster has members."""
 
 
 class Swapper(Newcomer):
-    """The service of a node with etcd's data on its Raft port."""
+    """The peer service of a node that is migrating from etcd."""
 
     def __init__(self, instance_id: int, standing: Callable[[Iterable[int]], Standing], reach: Reach) -> None:
-        """`standing` returns the present one, with the digests at some revisions."""
+        """`standing` returns the node's current status with the digests at the given revisions."""
         super().__init__(instance_id, ())
         self._standing = standing
         self._reach = reach
@@ -30,7 +30,7 @@ class Swapper(Newcomer):
     async def Meet(  # noqa: N802  the method's name in the proto
         self, request: peer_pb2.MeetReq, context: grpc.aio.ServicerContext[peer_pb2.MeetReq, peer_pb2.MeetReply]
     ) -> peer_pb2.MeetReply:
-        """Show this node's standing. A node without data must found no cluster, and gets an error."""
+        """Return this node's status. A caller that is not migrating gets an error, so that it cannot bootstrap."""
         self._reach.is_reached = True
         if not request.is_swapping:
             await context.abort(
@@ -44,7 +44,7 @@ class Swapper(Newcomer):
 async def ask_all(
     dialler: Dialler, addresses: Iterable[str], revisions: Iterable[int] = ()
 ) -> dict[str, peer_pb2.MeetReply]:
-    """Ask once at each address, and return the answers. An etcd gives none."""
+    """Poll each address once, and return the responses. A member that still runs etcd does not respond."""
     ask, request, places = (
         asking_by(dialler),
         peer_pb2.MeetReq(is_swapping=True, revisions=revisions),

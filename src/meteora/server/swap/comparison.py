@@ -1,10 +1,10 @@
-"""Compares the data of etcd's members, so that one damaged database never replaces good ones. No I/O.
+"""Comparison of the etcd members' data, so that a corrupt database never replaces good ones. No I/O.
 
-The members compare their keys at each revision at which one of them has stopped, and their users and roles.
+The members compare their users and roles, and their keys at each member's last revision.
 
-- If a majority of the voters has one digest, each member with another one is *outvoted*.
-- Any other difference is a *tie*, and no member may become the source.
-- A source must be *confirmed*: a majority of the voters has its keys. A compacted revision confirms nothing.
+- If a quorum has the same digest, each member with a different digest is *outvoted*.
+- Any other mismatch is a *tie*, and no member may become the source.
+- A source must be *confirmed*: a quorum has the same keys. A compacted revision confirms nothing.
 """
 
 from collections import defaultdict
@@ -15,12 +15,12 @@ from meteora.server.swap.rule import name_of, voters_of
 
 
 def has_revision(report: Report, revision: int) -> bool:
-    """Return whether a member can give the digest of its keys at a revision."""
+    """Return whether a member can compute its key digest at a revision."""
     return report.HasField("digests") and report.digests.first_revision <= revision <= report.revision
 
 
 def with_digests(standing: Standing, keys_at: Callable[[int], int], revisions: Iterable[int]) -> Standing:
-    """Return a copy of a standing, with the digests at its own revision, and at those of `revisions` that it has."""
+    """Return a copy of a status with the digests at its own revision and at the available `revisions`."""
     report = standing.report
     shown = Standing(keys_at={at: keys_at(at) for at in (report.revision, *revisions) if has_revision(report, at)})
     shown.MergeFrom(standing)
@@ -28,17 +28,17 @@ def with_digests(standing: Standing, keys_at: Callable[[int], int], revisions: I
 
 
 def lack_digests(standings: Collection[Standing]) -> bool:
-    """Return whether a member was not asked for a digest that it has, and that a comparison needs."""
+    """Return whether a status lacks a digest that the comparison needs and its member can compute."""
     revisions = {each.report.revision for each in standings}
     return any(has_revision(each.report, at) and at not in each.keys_at for each in standings for at in revisions)
 
 
 class Comparison:
-    """The result for some standings, one of each member."""
+    """The result of comparing statuses, one per member."""
 
     def __init__(self, standings: Collection[Standing]) -> None:
         self.outvoted: dict[int, str] = {}
-        """The difference of each such member, by its id."""
+        """A description of each outvoted member's mismatch, by member id."""
         voters = voters_of(max((each.report for each in standings), key=lambda report: report.applied_index))
         for subject, sides in _differences(standings):
             for winners in (side for side in sides if _is_majority(side, voters)):
@@ -50,14 +50,14 @@ class Comparison:
             for subject, sides in _differences(rest)
         )
         self.tie = next(ties, "")
-        """The first difference that is left; empty if there is none."""
+        """A description of the first unresolved mismatch, or empty if there is none."""
 
     def is_undisputed(self, report: Report) -> bool:
-        """Return whether no difference speaks against a member's data."""
+        """Return whether there is no tie and the member is not outvoted."""
         return not self.tie and report.member_id not in self.outvoted
 
     def confirms(self, source: Report, reports: Iterable[Report]) -> bool:
-        """Return whether a majority among `reports` has the source's keys. None of them may lack a digest."""
+        """Return whether a quorum among `reports` has the source's keys. All needed digests must be present."""
         agreeing = [
             report
             for report in filter(self.is_undisputed, reports)
@@ -67,7 +67,7 @@ class Comparison:
 
 
 def _differences(standings: Collection[Standing]) -> Iterator[tuple[str, list[list[Report]]]]:
-    """Yield each subject with several digests, and the members that have each digest."""
+    """Yield a description of each item whose digests differ, with the members grouped by digest."""
     found: dict[str, dict[int, list[Report]]] = defaultdict(lambda: defaultdict(list))
     for standing in sorted(standings, key=lambda each: name_of(each.report)):
         report, digests = standing.report, standing.report.digests

@@ -1,4 +1,4 @@
-"""Runs the checks of a swap on snapshots of a running etcd, for `meteora check-etcd`."""
+"""Pre-migration checks on snapshots of a running etcd cluster, for `meteora check-etcd`."""
 
 import asyncio
 from collections.abc import Iterator, Sequence
@@ -22,11 +22,11 @@ from meteora.server.swap.rule import conflict, name_of
 from meteora.transport.dialler import Dialler
 
 SPACE_FACTOR: Final = 2
-"""Free bytes that a member needs at most, for each byte that etcd's database uses."""
+"""Maximum free space that a member needs, as a multiple of the used size of etcd's database."""
 
 START_SECONDS: Final = 5
 SECONDS_PER_GIGABYTE: Final = 120
-"""The pause of a swap: for the start and an election, and for the conversion and one copy."""
+"""Estimated migration downtime: a fixed part for startup and election, and a rate for conversion and one copy."""
 
 _REPLACE: Final = "in etcd, using etcdctl member remove and member add, with an empty directory"
 
@@ -35,11 +35,11 @@ _Surveyed = Sequence[tuple[Report, Survey]]
 
 @dataclass(slots=True)
 class Forecast:
-    """The findings, as sentences."""
+    """The human-readable results of the checks."""
 
     facts: list[str] = field(default_factory=list)
     obstacles: list[str] = field(default_factory=list)
-    """Each has its cure."""
+    """Migration blockers, each with its fix."""
     unseen: list[str] = field(default_factory=list)
     space_bytes: int = 0
     """Free space that each member needs."""
@@ -51,7 +51,7 @@ async def check_cluster(
     snapshots: Sequence[tuple[rpc_pb2.StatusResponse, BinaryIO]],
     source_host: str | None = None,
 ) -> None:
-    """Add the findings about etcd's list of members, and about the status and the snapshot of some of them."""
+    """Check etcd's member list and the available statuses and snapshots, and add the results to `forecast`."""
     known = EtcdMembers(0, {each.ID: EtcdMember(each.name, tuple(each.peerURLs), each.isLearner) for each in listing})
     try:
         members = list(listed(known, known))
@@ -142,7 +142,7 @@ def _compare(forecast: Forecast, surveyed: _Surveyed) -> None:
 
 
 def _stopped_at(revision: int, surveyed: _Surveyed) -> Iterator[Report]:
-    """Yield the reports that the members would give after they had all stopped at one entry."""
+    """Yield the reports that the members would produce if they had all stopped at the same entry."""
     index = min(report.applied_index for report, _ in surveyed)
     for report, survey in surveyed:
         if has_revision(report, revision):

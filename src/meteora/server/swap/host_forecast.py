@@ -1,4 +1,4 @@
-"""Runs the checks of a start on the files that etcd's flags name, for `meteora check-etcd`. It changes none of them."""
+"""Read-only startup checks on the files that etcd's flags refer to, for `meteora check-etcd`."""
 
 from collections.abc import Iterator
 from pathlib import Path
@@ -20,7 +20,7 @@ from meteora.storage.identity import read_identity
 
 
 def check_host(forecast: Forecast, config: NodeConfig) -> None:
-    """Add the findings about one member's directories and certificates. Blocks."""
+    """Check one member's directories and certificates, and add the results to `forecast`. Blocks."""
     root = config.data_directory
     try:
         if not root.exists() and not etcd_trace_of(config, root):

@@ -1,11 +1,13 @@
-"""The steps of one node from etcd's data to a place in the new cluster, and what a crash after each leaves.
+"""One node's migration steps from etcd's data to membership in the new cluster, with crash recovery.
 
-1. The node bars etcd, and writes an identity without a cluster, and the note. A crash leaves etcd barred, and the
-   next start goes on. An error or a signal undoes all of it, unless the others may count on this node.
-2. It reads its report, and agrees with the others. A candidate converts its data, which a restart deletes again.
-3. The source founds the cluster, and each other node joins it as an announced member: the identity gets the cluster.
+1. The node blocks etcd with a guard file, and writes an identity without a cluster id, and the `swap` file. After a
+   crash, etcd stays blocked and the next start resumes. An error or a signal rolls this back, unless other nodes may
+   depend on this one.
+2. The node reads etcd's data and agrees on a source with its peers. A candidate converts its data, and a restart
+   discards the result.
+3. The source bootstraps the cluster, and the other nodes join as announced members. Each stores the cluster id.
 
-None of these steps changes a file of etcd.
+None of these steps modifies etcd's files.
 """
 
 import asyncio
@@ -48,22 +50,24 @@ from meteora.storage.throttle import Abandoned
 from meteora.transport.dialler import Dialler
 
 PAUSE_SECONDS: Final = 0.1
-"""Between two rounds of questions."""
+"""Seconds between polls of the peers."""
 
 LONE_PAUSE_SECONDS: Final = 0.5
-"""The same while no other node answers, which may last for days."""
+"""Seconds between polls while no other node responds, which may last for days."""
 
 PATIENCE_SECONDS: Final = 2.0
-"""For all voters to answer, before a majority goes on without the rest."""
+"""Seconds to wait for all voters before a quorum proceeds without the rest."""
 
 CROSS_CHECK_SECONDS: Final = 20.0
-"""The same while only this node has its last revisions: a silent voter has them too, and may show damage in them."""
+"""Seconds to wait instead while this node is ahead of all responding peers. An unresponsive voter also has the last
+revisions, and may reveal corruption in them.
+"""
 
 FAREWELL_SECONDS: Final = 10.0
-"""Longest time that a refusing node still answers, so that the others see the cause, too."""
+"""Maximum seconds that a node keeps responding after it refuses to migrate, so that its peers detect the cause too."""
 
 PROGRESS_SECONDS: Final = 5.0
-"""Between two log lines about long work, and before the first one about a wait."""
+"""Seconds between progress log lines, and before a wait is first logged."""
 
 _Result = TypeVar("_Result")
 
@@ -71,10 +75,10 @@ _log = get_logger("swap")
 
 
 class Move:
-    """One attempt of one node."""
+    """One node's migration attempt."""
 
     def __init__(self, config: NodeConfig, disk: NodeDisk, database: BinaryIO, dialler: Dialler) -> None:
-        """`database` is etcd's, and locked."""
+        """`database` is etcd's database file, which must be locked."""
         self._config = config
         self._disk = disk
         self._directory = disk.directory
@@ -84,7 +88,7 @@ class Move:
         self._note = read_note(self._directory.path)
 
     async def run(self, reception: Reception) -> Note:
-        """Give the node its place in the new cluster, and return its note. Raises a `MeteoraError` or `OSError`."""
+        """Bootstrap or join the new cluster, and return the migration state. Raises a `MeteoraError` or `OSError`."""
         try:
             self._bar()
             report, survey = await self._read_report()
@@ -103,7 +107,7 @@ class Move:
 
     def _bar(self) -> None:
         self._directory.lock.ensure_held()
-        # Without the bar, etcd may have run since the note was written.
+        # Without the guard file, etcd may have run since the migration state was written.
         is_resumed = etcd_files.is_barred(self._root) and 0 != self._note.instance_id == self._directory.instance_id
         if not is_resumed:
             self._note = Note(aside=f"etcd-{datetime.now(UTC):%Y%m%d-%H%M%S}")
@@ -117,7 +121,7 @@ class Move:
 
     def _lift_bar(self) -> None:
         if self._directory.lock.is_lost():
-            return  # member/ may be another one by now.
+            return  # member/ may have been replaced.
         if self._directory.cluster_id or self._note.pledge or self._note.is_joining:
             _log.warning("etcd stays blocked: other members depend on this node", remedy="start this node again")
             return
@@ -161,15 +165,15 @@ class Move:
         )
 
     async def _agree(self, agreement: Agreement, obstacles: Sequence[str], reach: Reach) -> None:
-        """Take the steps of the agreement until the node has a cluster."""
+        """Run the agreement protocol until the node belongs to a cluster."""
         report, began_at = agreement.standing.report, time.monotonic()
         troubles = Troubles(_log, ",".join(member.address for member in report.members))
         is_listed = [member.id == report.member_id for member in report.members]
-        # A member that was added last may not have applied that.
+        # A recently added member may not have applied its own addition.
         hints = () if any(is_listed) else self._config.peers_to_ask
         while not self._directory.cluster_id:
             if is_listed == [True]:
-                # The only member needs nobody. But this may be an old copy, of a cluster that has grown since.
+                # A sole member needs no peers, but this may be an old copy from a cluster that has since grown.
                 replies = await ask_all(self._dialler, self._config.peers_to_ask)
                 replies = {address: reply for address, reply in replies.items() if reply.cluster_id}
             else:
@@ -213,7 +217,7 @@ class Move:
         request = join_request(placed(self._config, report, address), self._directory.instance_id)
         node_id = ids[report.member_id]
         members[node_id] = member_of(request)._replace(promote=False)
-        self._directory.discard_state()  # An attempt to join has left a log.
+        self._directory.discard_state()  # An earlier join attempt may have left a log.
         convert = partial(convert_etcd, self._database, self._directory.path, node_id, members)
         contents = await self._work("converting etcd's data", convert)
         _log.info("converted etcd's data", keys=contents.keys, leases=contents.leases, users=contents.users)
@@ -229,7 +233,7 @@ class Move:
         )
 
     async def _join(self, found: Join, report: Report) -> None:
-        """Try to join for a while. The nodes at those addresses may be replaced, as by a restore."""
+        """Try to join, with a timeout because the target nodes may be replaced, for example by a restore."""
         address = _address_in(found.origin, report.member_id)
         self._directory.discard_state()
         self._disk.make_log(self._config.node_id)
@@ -253,9 +257,9 @@ class Move:
             self._directory.set_cluster(reply.cluster_id, node_id=reply.node_id)
 
     async def _ask_to_join(self, found: Join, request: JoinReq) -> JoinReply:
-        """Join; with `--auto-replace`, also in the place of the member that this directory is an old copy of.
+        """Join the cluster. With `--auto-replace`, replace the member if this directory is an old copy of it.
 
-        The note keeps that member's role: once the leader has removed the member, no record has it.
+        The `swap` file persists that member's role, because its record is gone once the leader removes it.
         """
         ask = partial(join, self._dialler, found.addresses)
         if not self._note.HasField("replaces_replica"):
@@ -275,7 +279,7 @@ class Move:
         return await ask(request)
 
     async def _work(self, what: str, work: Callable[[Callable[[int], None]], _Result]) -> _Result:
-        """Run work on etcd's database on a thread, and log its progress. After a cancellation, wait for its end."""
+        """Process etcd's database in a thread and log the progress. If cancelled, abort and wait for the thread."""
         told_at, is_cancelled = time.monotonic(), False
         size_bytes = (self._root / etcd_files.DATABASE).stat().st_size
 
@@ -297,14 +301,14 @@ class Move:
 
 
 def missing_log_obstacle(directory: Path) -> str:
-    """Return the obstacle of a member whose log can't be read."""
+    """Return the blocker message for a member whose etcd log can't be read."""
     return (
         f"etcd's log in {directory} is missing or corrupt. Give this node the --wal-dir that etcd had. Otherwise {CURE}"
     )
 
 
 async def _let_others_see(agreement: Agreement, dialler: Dialler) -> None:
-    """Wait until each other node refuses, too, or is gone."""
+    """Wait up to `FAREWELL_SECONDS` until every peer has also refused to migrate or is unreachable."""
     with suppress(TimeoutError):
         async with asyncio.timeout(FAREWELL_SECONDS):
             while True:
@@ -315,7 +319,7 @@ async def _let_others_see(agreement: Agreement, dialler: Dialler) -> None:
 
 
 def _node_ids(report: Report) -> dict[int, int]:
-    """Return the new id of each member of etcd."""
+    """Map etcd member ids to new node ids."""
     return {member.id: node_id for node_id, member in enumerate(report.members, 1)}
 
 
@@ -329,7 +333,7 @@ def _address_in(origin: Report, member_id: int) -> str:
 
 
 def placed(config: NodeConfig, origin: Report, address: str) -> NodeConfig:
-    """Return the settings with the members of `origin`, and with a Raft address among them."""
+    """Return the configuration with `origin`'s members as the initial cluster, advertising `address`."""
     url = Url(parse_address(address), config.peer_url.is_tls)
     return replace(config, advertise_peer_url=str(url), initial_cluster=tuple(each.address for each in origin.members))
 

@@ -1,7 +1,7 @@
-"""The file `swap` in a data directory: a `swap_pb2.Note` as JSON, with a version and a checksum.
+"""The migration state file `swap`: a `swap_pb2.Note` as JSON, with a version and a checksum.
 
-A node writes it after it has barred etcd. It stays after the swap, so that a member that comes late can tell this
-cluster from any other.
+A node writes it after blocking etcd. The file is kept after the migration, so that a member that migrates late can
+recognize this cluster.
 """
 
 import json
@@ -21,7 +21,7 @@ _FORMAT_VERSION: Final = 2
 
 
 def read_note(root: Path) -> Note:
-    """Return the note in a data directory; an empty one without it. Raises `DataDirectoryError` or `OSError`."""
+    """Read the migration state, which is empty if the file is missing. Raises `DataDirectoryError` or `OSError`."""
     try:
         fields = json.loads((root / SWAP).read_bytes())
         if fields.pop("checksum") != checksum_of(fields) or fields.pop("format_version") not in (1, _FORMAT_VERSION):
@@ -37,6 +37,6 @@ def read_note(root: Path) -> Note:
 
 
 def write_note(root: Path, note: Note) -> None:
-    """Replace the note, durably. Raises `OSError`."""
+    """Durably replace the migration state file. Raises `OSError`."""
     fields = {"format_version": _FORMAT_VERSION, **json_format.MessageToDict(note, preserving_proto_field_name=True)}
     replace_file(root / SWAP, json.dumps({**fields, "checksum": checksum_of(fields)}, indent=2).encode() + b"\n")

@@ -1,8 +1,8 @@
-"""Finds the members that still run etcd, and peer URLs that lead nowhere.
+"""Detection of members that still run etcd, and of stale peer URLs.
 
-etcd works with a stale peer URL, because both ends of a link dial. A node must reach each member at its recorded URL.
-A closed port alone proves nothing, because the member may be down. But a running etcd calls its peers ten times a
-second, at a path with its own id.
+etcd tolerates a stale peer URL, because both ends of a link dial. Meteora must reach each member at its recorded URL. A
+closed port alone proves nothing, because the member may be down. But a running etcd dials its peers ten times a second,
+with its own id in the request path.
 """
 
 import asyncio
@@ -22,14 +22,16 @@ CHECK_SECONDS: Final = 0.5
 CONNECT_SECONDS: Final = 3.0
 
 FAILURES: Final = 3
-"""Checks in a row in which a member calls and can't be reached. An etcd that stops fails one."""
+"""Consecutive checks in which a member dials in but is unreachable, before this blocks the migration. An etcd that is
+shutting down can fail one check.
+"""
 
 OWN_FAILURES: Final = 10
-"""Checks in a row in which a peer runs, and no call has reached this node."""
+"""Consecutive checks with a running peer but no incoming request, before this node's own URL counts as stale."""
 
 
 async def why_closed(dialler: Dialler, address: str) -> str:
-    """Return why an address takes no connection; empty if it takes one."""
+    """Return why connecting to an address fails, or an empty string if it succeeds."""
     try:
         async with asyncio.timeout(CONNECT_SECONDS):
             (await dialler.connect(address)).abort()
@@ -39,7 +41,7 @@ async def why_closed(dialler: Dialler, address: str) -> str:
 
 
 def stale_url_obstacle(member: Member, cause: str) -> str:
-    """Return the obstacle of a member that runs, and can't be reached."""
+    """Return the blocker message for a running member that is unreachable at its peer URL."""
     return (
         f"{_name(member)} is running, but unreachable at its peer URL {member.address} ({cause}): open that address, "
         f"or run etcdctl member update {member.id:x} --peer-urls URL"
@@ -47,19 +49,19 @@ def stale_url_obstacle(member: Member, cause: str) -> str:
 
 
 class Reach:
-    """The observations of one waiting node."""
+    """The reachability checks of a node that is waiting to migrate."""
 
     def __init__(self, config: NodeConfig, report: Report) -> None:
         self.obstacles: list[str] = []
         self.etcds = ""
-        """The names of the members that ran etcd at the last check; empty while one of them is out of reach."""
+        """The names of the members that ran etcd at the last check. Empty while any reachability check fails."""
         self.is_reached = False
         """Whether any call has arrived at this node's peer port."""
         self.pages = WebApplication(0)
-        """The service for etcd's calls on that port."""
+        """The HTTP handlers for etcd's requests on the peer port."""
         self._dialler = Dialler(None, config.peer_routes, config.peer_source_host)
         self._peers = [each for each in report.members if each.id != report.member_id]
-        # Not every network leads back to the node itself, so only other flags make its own URL suspect.
+        # Not every network routes back to the sender, so the node suspects its own URL only if the flags differ.
         own = (each for each in report.members if each.id == report.member_id and each.address != config.raft_address)
         self._moved = next(own, None)
         self._callers: set[int] = set()
@@ -82,14 +84,14 @@ class Reach:
             if self._moved and not self.is_reached and await self._has_running_peer():
                 found.append((self._moved, "no peer reaches this node", OWN_FAILURES))
             self._failures = Counter({each.id: self._failures[each.id] + 1 for each, cause, _ in found if cause})
-            # The operator takes these names as the sign to go on.
+            # These names signal to the operator that it is safe to continue.
             self.etcds = "" if self._failures else ", ".join(map(_name, callers))
             self.obstacles = [
                 stale_url_obstacle(each, cause) for each, cause, limit in found if self._failures[each.id] >= limit
             ]
 
     async def _why_closed(self, member: Member) -> str:
-        """Try an address only until it has worked: an etcd with TLS logs each attempt."""
+        """Probe a member only until the first success, because etcd with TLS logs each attempt."""
         cause = "" if member.id in self._open else await why_closed(self._dialler, member.address)
         if not cause:
             self._open.add(member.id)

@@ -1,9 +1,9 @@
-"""Says from the reports of etcd's members whether one database has every acknowledged write.
+"""Rules that decide from the etcd members' reports whether a database has every acknowledged write.
 
-An acknowledged write is in the logs of a majority of the voters. A database *covers* a member if it has the effect of
-each change in that member's log. So a database that covers a majority is *whole*, whatever the other logs hold.
+An acknowledged write is in the logs of a quorum. A database *covers* a member if it reflects each change in that
+member's log. So a database that covers a quorum is *complete*, whatever the other logs hold.
 
-That needs etcd to stay stopped on that majority, and all directories to be of one history.
+This requires that etcd stays stopped on that quorum, and that all directories share one history.
 """
 
 from collections.abc import Iterable
@@ -21,7 +21,7 @@ def voters_of(report: Report) -> set[int]:
 
 
 def has_log(report: Report) -> bool:
-    """Return whether a member knows its log. Otherwise that could hold anything."""
+    """Return whether the member's etcd log was readable. An unreadable log could contain any write."""
     return report.cluster_id != 0
 
 
@@ -30,7 +30,7 @@ def covers(source: Report, other: Report) -> bool:
     if not has_log(other) or other.applied_index > source.applied_index:
         return False
     last, effective = other.last_change, source.last_effective
-    # Entries of one term are from one leader, so the earlier one is in the log that has the later one.
+    # Entries of one term come from one leader, so a log with the later entry also has the earlier one.
     return last.index <= source.applied_index or (last.term == effective.term and last.index <= effective.index)
 
 
@@ -42,7 +42,7 @@ def is_whole(source: Report, reports: Iterable[Report]) -> bool:
 
 
 def conflict(one: Report, other: Report) -> str | None:
-    """Return why two reports can't be of one history; None if they can. `comparison` judges damaged keys."""
+    """Return why two reports can't share a history, or None if they can. `comparison` handles corrupt keys."""
     low, high = sorted((one, other), key=lambda report: report.applied_index)
     names = f"{name_of(low)} and {name_of(high)}"
     if has_log(low) and has_log(high):
@@ -51,7 +51,7 @@ def conflict(one: Report, other: Report) -> str | None:
         for restored, plain in ((low, high), (high, low)):
             if _has_missed_restore(plain, restored) and not _are_equal(plain, restored):
                 return f"{name_of(restored)} was restored from a snapshot, and {name_of(plain)} was not"
-        # A second restore gives the same ids, so the first one's data would pass for later writes, and replace it.
+        # Restoring twice yields the same ids, so data from the first restore would look newer and win.
         if low.checksum_scope == _UNUSED and low.applied_index < high.applied_index and low.revision < high.revision:
             return f"{name_of(low)} was restored from a snapshot, and {name_of(high)} has other writes"
     if low.revision > high.revision or (low.applied_index == high.applied_index and _have_other_data(low, high)):
@@ -61,7 +61,7 @@ def conflict(one: Report, other: Report) -> str | None:
 
 
 def _has_missed_restore(plain: Report, restored: Report) -> bool:
-    # A member deletes the first file of its log in time. It is then far ahead of a member that still has it.
+    # etcd eventually purges its first WAL file. Such a member is far ahead of one that still has it.
     may_have_deleted = 0 < plain.first_index <= restored.applied_index
     return plain.member_id in restored.restored_ids and not plain.restored_ids and not may_have_deleted
 
@@ -74,19 +74,19 @@ def _are_equal(one: Report, other: Report) -> bool:
 
 
 def have_other_keys(one: Report, other: Report) -> bool:
-    """Return whether two members have stopped at one revision, and with different keys."""
+    """Return whether two members stopped at the same revision with different keys."""
     is_comparable = one.HasField("digests") and other.HasField("digests") and one.revision == other.revision
     return is_comparable and one.digests.keys != other.digests.keys
 
 
 def _have_other_data(one: Report, other: Report) -> bool:
-    # Restores of different snapshots are no damage that a majority could overrule.
+    # Restores from different snapshots are a conflict, not corruption that a quorum could outvote.
     is_damage = have_other_keys(one, other) and one.checksum_scope != _UNUSED
     is_comparable = one.checksum_scope == other.checksum_scope != "" and not is_damage
     return one.revision != other.revision or (is_comparable and one.checksum != other.checksum)
 
 
 def name_of(report: Report) -> str:
-    """Return the name of a report's member, for people."""
+    """Return the display name of a report's member."""
     names = (member.name for member in report.members if member.id == report.member_id)
     return f"member {next(names, '') or format(report.member_id, 'x')}"

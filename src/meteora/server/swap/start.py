@@ -1,12 +1,12 @@
-"""The part of a node's start that concerns etcd's files.
+"""The part of node startup that handles etcd's files.
 
-1. A node with etcd's data and no cluster locks etcd's database, and gets its place in the new cluster (`moving`).
-2. etcd's files move aside, and member/wal keeps only the bar. After a crash, the next start finishes that.
-3. The node runs, and the others copy the source's state. It serves once a majority of the members votes, so no write
-   depends on one disk, and once the absent voters count, so etcd has no majority beside it. Until then,
-   leases keep their time.
+1. A node with etcd data and no cluster locks etcd's database, and bootstraps or joins the new cluster (`moving`).
+2. It moves etcd's files aside, leaving only the guard file in member/wal. After a crash, the next start finishes this.
+3. The node runs, and the other members copy the source's state. It serves once most members are voters, so that no
+   write depends on one disk. Absent voters must also count toward the quorum size, so that etcd cannot form a second
+   quorum. Leases do not expire until then.
 
-Each other node of `meteora etcd` only gets the bar and the mark.
+Under `meteora etcd`, a node with nothing to migrate only writes the guard file and the marker file.
 """
 
 import asyncio
@@ -36,7 +36,7 @@ _log = get_logger("swap")
 
 
 class Swap:
-    """The swap of one data directory: to come, under way, over, or never. Methods raise `DataDirectoryError`."""
+    """The in-place migration of one data directory, if it has one. Methods raise `DataDirectoryError`."""
 
     def __init__(self, disk: NodeDisk) -> None:
         self._disk = disk
@@ -55,32 +55,32 @@ class Swap:
 
     @property
     def is_due(self) -> bool:
-        """Whether the node must `run` the swap."""
+        """Whether the directory has etcd data that `run` must migrate."""
         return self._database is not None
 
     @property
     def origin(self) -> Report | None:
-        """The data that this node's cluster began with; None if the node did not come from etcd."""
+        """The report on the etcd data that the cluster was created from, or None if the node was not migrated."""
         return self._note.origin if 0 != self._directory.cluster_id == self._note.cluster_id else None
 
     @property
     def is_under_way(self) -> bool:
-        """Whether the node has its place in the new cluster, and must not serve so far."""
+        """Whether the node is a member of the new cluster but must not serve yet."""
         is_own = self._note.instance_id == self._directory.instance_id
         return self.origin is not None and is_own and not self._note.is_complete
 
     def amended(self, config: NodeConfig) -> NodeConfig:
-        """Return the settings with the addresses in etcd's data, until the node has its own record of them."""
+        """Return the configuration, with the addresses from etcd's data while the migration is in progress."""
         return placed(config, self._note.origin, self._note.address) if self.is_under_way else config
 
     async def run(self, config: NodeConfig, host: Host) -> None:
-        """Give the node its place in the new cluster. Raises any `MeteoraError`."""
+        """Bootstrap or join the new cluster. May raise any `MeteoraError`."""
         assert self._database is not None
         with self._directory_errors():
             self._note = await Move(config, self._disk, self._database, host.dialler).run(host.reception)
 
     def keep_etcd_out(self, config: NodeConfig) -> None:
-        """Set etcd's files aside, and give a member's directory a member/ in which etcd can't start; blocks."""
+        """Set migrated etcd files aside, and prevent etcd from starting in member/ where necessary. Blocks."""
         layout, log = self._directory.lock.layout, config.etcd_log_directory
         self._directory.lock.ensure_held()
         with self._directory_errors():
@@ -98,7 +98,7 @@ class Swap:
         self.close()
 
     async def wait_for_majority(self, node: Node) -> None:
-        """Wait until the swap is over, or the node must stop."""
+        """Wait until the migration is complete, or until the node fails or is removed."""
         if not self.is_under_way:
             return
         troubles, began_at = Troubles(_log, self._note.address), time.monotonic()
@@ -126,7 +126,7 @@ class Swap:
 
 
 def _locked_database(root: Path) -> BinaryIO:
-    """Open etcd's database. A running etcd has locked it, and one that starts waits for this lock."""
+    """Open and lock etcd's database. A running etcd holds the lock, and a starting etcd waits for it."""
     try:
         database = (root / etcd_files.DATABASE).open("rb")
     except FileNotFoundError:
@@ -140,7 +140,7 @@ def _locked_database(root: Path) -> BinaryIO:
 
 
 def _has_majority(node: Node) -> bool:
-    """Return whether the node has its own record, a majority of the members votes, and all absent ones count."""
+    """Return whether the node is admitted, most members are voters, and absent voters count toward the quorum size."""
     members = node.members
     own = members.by_id.get(node.node_id)
     is_admitted = own is not None and own.instance_id == node.settings.instance_id

@@ -1,7 +1,6 @@
-"""Problems of a cluster, as far as one node knows them.
+"""The status page's alarms: cluster problems as seen by one node.
 
-An alarm is a function in `ALARMS`: it is given what is known at one moment, and gives a sentence for each thing that is
-wrong. To add one, write it and list it there.
+An alarm is a function that receives a `View` and yields one sentence per problem. To add one, list it in `ALARMS`.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -13,52 +12,52 @@ from meteora.node.disk.log_write import SLOW_DISK_SECONDS
 from meteora.server.web.recent import Sample
 
 LAG_ENTRIES: Final = 1_000
-"""Fewer are on their way, or about to be."""
+"""Lag in entries that is considered normal, because that many may be in flight."""
 
 LAG_SAMPLES: Final = 5
-"""For so many a lag has grown before it is told."""
+"""Consecutive samples over which a lag must grow before it is reported."""
 
 SLOW_DISK_SAMPLES: Final = 15
-"""For so many a slow write is told: half a minute."""
+"""Samples for which a slow write stays reported: 30 seconds."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class View:
-    """The facts that one node knows at one moment."""
+    """One node's view of the cluster at a point in time."""
 
     node: Node
     unreachable: Mapping[int, str]
-    """The members that this node doesn't reach, and what is known of why."""
+    """The unreachable members by node id, each with a description of its state."""
     samples: Sequence[Sample]
     """Oldest first."""
 
 
 def no_leader(view: View) -> Iterator[str]:
-    """Nothing can be read or written."""
+    """Report a missing leader, which blocks writes and linearizable reads."""
     if not view.node.leader_id:
         yield "No leader is known: a quorum can't be reached, or an election is in progress."
 
 
 def closed(view: View) -> Iterator[str]:
-    """Requests to this node wait."""
+    """Report that this node is not serving clients yet."""
     if not view.node.opening.is_open:
         yield "This node is a new member: it serves no clients until it has caught up."
 
 
 def unreachable_members(view: View) -> Iterator[str]:
-    """The cluster goes on, with less to spare."""
+    """Report unreachable members, which reduce fault tolerance."""
     for member, why in sorted(view.unreachable.items()):
         yield f"Node {member} {why}."
 
 
 def differing_states(view: View) -> Iterator[str]:
-    """A bug, or memory that lies."""
+    """Report diverged replicas, which indicate a bug or faulty hardware."""
     for member in sorted(view.node.divergence.differing):
         yield f"The state of node {member} differs from that of this node: see the logs of both."
 
 
 def growing_lags(view: View) -> Iterator[str]:
-    """Somebody is too slow for what is written."""
+    """Report members that cannot keep up with the write rate."""
     last = view.samples[-LAG_SAMPLES:]
     if len(last) < LAG_SAMPLES:
         return
@@ -70,7 +69,7 @@ def growing_lags(view: View) -> Iterator[str]:
 
 
 def slow_disk(view: View) -> Iterator[str]:
-    """Every write waits for the log."""
+    """Report slow log writes on this node."""
     slowest = max((sample.slowest_disk for sample in view.samples[-SLOW_DISK_SAMPLES:]), default=0.0)
     seconds = max(slowest, view.node.log_write.seconds)
     if seconds > SLOW_DISK_SECONDS:
@@ -78,7 +77,7 @@ def slow_disk(view: View) -> Iterator[str]:
 
 
 def no_room(view: View) -> Iterator[str]:
-    """Puts are refused, on all members, until there is room again."""
+    """Report space alarms, during which all members reject puts."""
     for alarm in view.node.disk_space.alarms:
         yield f"Puts are refused: {alarm.message}."
 
@@ -92,9 +91,9 @@ ALARMS: Final[Sequence[Callable[[View], Iterator[str]]]] = (
     slow_disk,
     no_room,
 )
-"""In the order in which they are shown."""
+"""All alarms, in display order."""
 
 
 def alarms(view: View) -> list[str]:
-    """All that is wrong."""
+    """Return the messages of all active alarms."""
     return [text for alarm in ALARMS for text in alarm(view)]

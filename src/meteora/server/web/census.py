@@ -1,7 +1,7 @@
-"""The numbers of keys and of leases, for the status page.
+"""Key and lease counts for the status page.
 
-The state stores neither, so the node counts them: only while somebody looks, and in short reads between those of
-clients. Under writes, a number is therefore not that of one instant.
+The state stores neither count, so the node scans for them on demand, in short reads that interleave with client reads.
+With concurrent writes, a count is therefore approximate.
 """
 
 import asyncio
@@ -22,13 +22,13 @@ REST_FACTOR: Final = 20
 """Ratio of the pause after a count to its duration."""
 
 WAIT_SECONDS: Final = 0.2
-"""Longest wait of the page for a count. After that, it shows the previous numbers."""
+"""Maximum seconds that the page waits for a count before it shows the previous numbers."""
 
 _log = get_logger("server")
 
 
 class Census:
-    """Counts the keys and the leases of one node."""
+    """The key and lease counts of one node."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -48,7 +48,7 @@ class Census:
             await asyncio.wait([self._counting], timeout=WAIT_SECONDS)
 
     async def stop(self) -> None:
-        """End a count that is under way."""
+        """Cancel a count in progress."""
         if self._counting is not None:
             self._counting.cancel()
             await asyncio.wait([self._counting])
@@ -61,8 +61,8 @@ class Census:
             self.keys = await self._count(LATEST)
             self._counted_index = index
         except RequestError:
-            pass  # The node is overloaded, or has no revisions. The next look tries again.
-        except Exception:  # noqa: BLE001  nobody reads this task's result
+            pass  # The node is overloaded or has no revisions. A later refresh retries.
+        except Exception:  # noqa: BLE001  this task's result is never read
             _log.exception("failed to count the keys")
         self._rests_until = loop.time() + REST_FACTOR * (loop.time() - began_at)
 

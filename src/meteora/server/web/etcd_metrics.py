@@ -1,4 +1,4 @@
-"""The values of the metrics that have etcd's names."""
+"""Collection of the etcd-compatible metrics."""
 
 import asyncio
 from collections.abc import Iterator
@@ -17,10 +17,10 @@ from meteora.transport.incoming import PeerReceiver
 from meteora.transport.outgoing import GrpcTransport
 
 PING_SECONDS: Final = 2.0
-"""Time between two measurements of the round trip to a peer."""
+"""Seconds between round-trip measurements to each peer."""
 
 _CODES: Final = {code.value[0]: code.name.title().replace("_", "") for code in grpc.StatusCode} | {1: "Canceled"}
-"""The names of failures as Go spells them, by their numbers."""
+"""gRPC status names in Go's spelling, by code."""
 
 _NO_FAILURES: Final = {number: 0 for number in _CODES if number}
 
@@ -33,7 +33,7 @@ _TYPES: Final = {
 
 
 class EtcdMetrics:
-    """Reads one node. `server` is that of its clients."""
+    """The collector of one node's etcd-compatible metrics. `server` is its KV server."""
 
     def __init__(self, node: Node, transport: GrpcTransport, receiver: PeerReceiver, server: RpcServer) -> None:
         self._node = node
@@ -61,7 +61,7 @@ class EtcdMetrics:
             yield metrics.COMPACTED, (), load.revisions.compacted
         yield metrics.PROPOSALS_FAILED, (), load.writes_failed
         if usage.quota_bytes:
-            # The alerts would take 0 for a quota that is exceeded.
+            # Alert rules would treat a quota of 0 as exceeded.
             yield metrics.QUOTA_BYTES, (), usage.quota_bytes
         yield metrics.STORED_BYTES, (), usage.stored_bytes
         yield metrics.USED_BYTES, (), usage.stored_bytes
@@ -104,9 +104,9 @@ def _calls(path: str, counts: CallCounts) -> Iterator[Sample]:
     labels = method.containing_service.full_name, method.name, _TYPES[method.client_streaming, method.server_streaming]
     yield metrics.CALLS_STARTED, labels, counts.seen
     yield metrics.CALLS_HANDLED, (*labels, "OK"), counts.ok
-    # A rate misses the first failures unless their series was there before.
+    # Export zeros, because rate() misses the first failures of a series that did not exist before.
     for code, count in ((_NO_FAILURES if counts.seen else {}) | counts.failed).items():
         yield metrics.CALLS_HANDLED, (*labels, _CODES[code]), count
-    # The time of a call that waits for other clients would raise the alert for slow requests.
+    # Skip calls that wait for other clients, which would trigger the slow request alert.
     if any(counts.seconds.counts) and Trait.LASTS not in METHODS[path].traits:
         yield metrics.CALL_SECONDS, labels, counts.seconds

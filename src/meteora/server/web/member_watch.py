@@ -1,4 +1,4 @@
-"""Members that stop answering, as lines in the history of a node."""
+"""Event history entries for members that stop or resume responding."""
 
 from typing import Final
 
@@ -6,20 +6,20 @@ from meteora.node import Node
 from meteora.transport.outgoing import GrpcTransport
 
 PATIENCE_LOOKS: Final = 2
-"""Looks without an answer before a member counts as silent: a new leader has yet to hear from the others."""
+"""Failed checks before a member counts as unresponsive. A new leader needs time to receive its first responses."""
 
 
 class MemberWatch:
-    """The other members as one node knows them: whether they answer."""
+    """A monitor of whether the other members respond to this node."""
 
     def __init__(self, node: Node, transport: GrpcTransport) -> None:
         self._node = node
         self._transport = transport
         self._missed: dict[int, int] = {}
-        """By member, the looks in a row that found it silent."""
+        """Consecutive failed checks by member."""
 
     def look(self) -> None:
-        """Note each member that answers no longer, or again."""
+        """Record an event for each member that has stopped or resumed responding."""
         others = self._node.members.by_id.keys() - {self._node.node_id}
         self._missed = {member: missed for member, missed in self._missed.items() if member in others}
         for member in sorted(others):
@@ -32,7 +32,7 @@ class MemberWatch:
                 self._node.events.note(f"node {member} is not responding")
 
     def _answers(self, member: int) -> bool:
-        """Return whether there is a connection, and a leader hears from the member on it."""
+        """Return whether the member is connected and, if this node is the leader, recently active."""
         link = self._transport.links.get(member)
         is_connected = link is not None and link.is_connected
         return is_connected and (not self._node.leads or self._node.leadership.hears(member))

@@ -1,4 +1,4 @@
-"""`/metrics`: what the parts of this node have counted, at the moment that somebody asks."""
+"""The `/metrics` endpoint, which reads the components' counters at scrape time."""
 
 import asyncio
 import platform
@@ -42,13 +42,13 @@ DATABASE_PROPERTIES: Final = (
     "num-running-flushes",
     "num-snapshots",
 )
-"""Of RocksDB's own: what tells of stalls, memory and disk. All are numbers that it has at hand."""
+"""Exported RocksDB properties about write stalls, memory and disk usage. All are cheap to read."""
 
 _CODES: Final = {code.value[0]: code.name for code in grpc.StatusCode}
 
 
 class NodeMetrics:
-    """Reads one node."""
+    """The metrics collector of one node."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class NodeMetrics:
         audit_log: AuditLog | None = None,
         of_etcd: EtcdMetrics | None = None,
     ) -> None:
-        """`servers`: by the name of the port."""
+        """`servers` is keyed by port name."""
         self._node = node
         self._transport = transport
         self._receiver = receiver
@@ -75,23 +75,24 @@ class NodeMetrics:
         self._of_etcd = of_etcd
         self._exposition = Exposition(self.read, metrics.METRICS + (ETCD_METRICS if of_etcd else ()))
         self._reading: dict[Form, asyncio.Task[tuple[bytes, str]]] = {}
-        """The next reading for each form. All requests until then share it: many separate ones would block the loop for
-        seconds."""
+        """The pending collection for each format. Concurrent scrapes share it, because many separate collections would
+        block the event loop for seconds.
+        """
 
     def add_to(self, application: WebApplication) -> None:
-        """Serves them."""
+        """Register the `/metrics` route."""
         application.add("GET", "/metrics", self._serve)
 
     async def _serve(self, request: Request) -> Response:
         form = form_for((request.header(b"accept") or b"").decode("latin-1"))
         if form not in self._reading:
             self._reading[form] = asyncio.create_task(self._text(form))
-        # A client that disconnects must not cancel the reading of the others.
+        # A client that disconnects must not cancel the shared collection.
         text, content_type = await asyncio.shield(self._reading[form])
         return Response(200, [(b"content-type", content_type.encode()), (b"cache-control", b"no-store")], text)
 
     async def _text(self, form: Form) -> tuple[bytes, str]:
-        # Later requests share the next reading.
+        # Later requests share the next collection.
         del self._reading[form]
         return self._exposition.text(form)
 
@@ -170,7 +171,7 @@ class NodeMetrics:
         yield metrics.STORED_BYTES, (), usage.stored_bytes
         yield metrics.QUOTA_BYTES, (), usage.quota_bytes
         if usage.min_free_bytes:
-            # Else nobody looks, and 0 would be a full disk.
+            # Free space is not measured otherwise, and 0 would look like a full disk.
             yield metrics.FREE_BYTES, (), usage.free_bytes
             yield metrics.MIN_FREE_BYTES, (), usage.min_free_bytes
         alarms = {alarm[:2] for alarm in node.disk_space.alarms}
@@ -185,7 +186,7 @@ class NodeMetrics:
 
     def _peers(self) -> Iterator[Sample]:
         status = self._node.status()
-        # There are links to others, too, who say that they are members; their ids have no end.
+        # Skip links to nodes that only claim to be members: their ids would make label cardinality unbounded.
         links = {peer: link for peer, link in self._transport.links.items() if peer in self._node.members.by_id}
         for peer, link in links.items():
             yield metrics.PEER_CONNECTED, (str(peer),), link.is_connected
@@ -198,13 +199,13 @@ class NodeMetrics:
             yield metrics.PEER_MATCH_INDEX, (str(peer),), match_index
             yield metrics.PEER_LAG, (str(peer),), max(status.last_index - match_index, 0)
         for peer in status.peers.keys() - {self._node.node_id}:
-            # Not `recent_active`, which is false for all of them just after each check of the quorum.
+            # `recent_active` would be false for all peers right after each quorum check.
             yield metrics.PEER_ACTIVE, (str(peer),), self._node.leadership.hears(peer)
 
 
 def _handshakes(port: str, counters: TlsCounters) -> Iterator[Sample]:
     yield metrics.TLS_HANDSHAKES, (port,), counters.handshakes
-    # Those that never happened, too: what begins to happen is seen by that only.
+    # Export zeros too, so that the first refusal shows up as an increase.
     for reason in Refusal:
         yield metrics.TLS_REFUSED, (port, reason), counters.refused[reason]
     yield metrics.TLS_RELOADS, (port,), counters.reloads

@@ -1,4 +1,4 @@
-"""How the other members say that they are, asked for whoever looks at this node's page."""
+"""On-demand status requests to the other members, for the status page."""
 
 import asyncio
 from collections.abc import Callable, Mapping
@@ -13,24 +13,24 @@ from meteora.server.requests.gate import AUTHORIZATION_KEY
 from meteora.transport.dialler import Dialler
 
 ANSWER_SECONDS: Final = 1.0
-"""For a member to answer. It needs nobody else for it."""
+"""Timeout of a status request in seconds. The member responds without contacting other nodes."""
 
 KEPT_SECONDS: Final = 10.0
-"""That channels are kept open after somebody asked."""
+"""Seconds that channels stay open after their last use."""
 
 
 class PeerStatuses:
-    """Asks members by their Raft addresses."""
+    """A client that fetches the members' statuses from their Raft ports."""
 
     def __init__(self, dialler: Dialler, authorization: Callable[[], str]) -> None:
-        """`authorization` proves to them that this node is a member; empty if nothing has to."""
+        """`authorization` returns this node's member credentials, or an empty string if none are needed."""
         self._dialler = dialler
         self._authorization = authorization
         self._channels: dict[str, grpc.aio.Channel] = {}
         self._asked_at = 0.0
 
     async def ask(self, addresses: Mapping[int, str]) -> dict[int, NodeStatusReply | None]:
-        """Return the statuses of the members at these addresses; None without an answer in time from that node."""
+        """Return each member's status by node id, or None for a member that did not respond in time."""
         self._asked_at = asyncio.get_running_loop().time()
         await self._keep_only(set(addresses.values()))
         answers = await asyncio.gather(*(self._ask(member, address) for member, address in addresses.items()))
@@ -47,19 +47,19 @@ class PeerStatuses:
         try:
             answer = await RaftServiceStub(channel).NodeStatus(Null(), timeout=ANSWER_SECONDS, metadata=metadata)
         except grpc.aio.AioRpcError:
-            # The next time by another connection.
+            # Reconnect on the next request.
             await self._close(address)
             return None
-        # Where a member was may be another one now.
+        # The address may now belong to a different node.
         return answer if answer.node_id == member else None
 
     async def close_unused(self) -> None:
-        """Closes the channels if nobody has asked for a while."""
+        """Close the channels if they have been idle for `KEPT_SECONDS`."""
         if asyncio.get_running_loop().time() - self._asked_at > KEPT_SECONDS:
             await self.close()
 
     async def close(self) -> None:
-        """Closes all channels."""
+        """Close all channels."""
         await self._keep_only(set())
 
     async def _keep_only(self, addresses: set[str]) -> None:
@@ -67,7 +67,7 @@ class PeerStatuses:
             await self._close(address)
 
     async def _close(self, address: str) -> None:
-        # Somebody else may just have: two members may have the same address.
+        # The channel may already be closed, because two members can have the same address.
         channel = self._channels.pop(address, None)
         if channel is not None:
             await channel.close()

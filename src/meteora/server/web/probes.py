@@ -1,8 +1,7 @@
-"""Probes of orchestrators and load balancers: `/livez`, `/readyz`, `/health`, `/version`.
+"""Probes for orchestrators and load balancers: `/livez`, `/readyz`, `/health`, `/version`.
 
-Alive is a process that need not be restarted: its event loop runs, its disk answers, and the node has not failed. A
-majority that is gone is no reason to restart anybody. Ready is a node that answers: it knows a leader, and has applied
-what was committed when it was asked.
+A node is live if it needs no restart: its event loop runs, its disk responds, and it has not failed. Quorum loss does
+not affect liveness. A node is ready if it also knows a leader and has applied the log up to a confirmed read index.
 """
 
 import asyncio
@@ -19,31 +18,32 @@ from meteora.server.services.etcd.version import MINOR_VERSION, VERSION
 from meteora.web import Request, Response, WebApplication, text_response
 
 READY_SECONDS: Final = 1.0
-"""For the cluster to confirm that this node is up to date: Kubernetes gives a probe one second by default, and a leader
-that is there answers in milliseconds."""
+"""Timeout of the read index check in seconds. It matches Kubernetes' default probe timeout, and a healthy leader
+responds in milliseconds.
+"""
 
 STUCK_DISK_SECONDS: Final = 30.0
-"""A write to the log that takes longer is none that will end."""
+"""Seconds after which a log write is considered stuck."""
 
 Check = Callable[[], Awaitable[str]]
-"""Gives what is wrong; empty if nothing is."""
+"""A check that returns the reason for its failure, or an empty string if it passes."""
 
 
 class Probes:
-    """Answers for one node."""
+    """The probe handlers of one node."""
 
     def __init__(self, node: Node, cluster_id: int, *, has_etcd_names: bool = False) -> None:
-        """`has_etcd_names`: `/livez` and `/readyz` have etcd's checks."""
+        """With `has_etcd_names`, `/livez` and `/readyz` use etcd's checks."""
         self._has_etcd_names = has_etcd_names
         self._node = node
         self._cluster_id = cluster_id
         self._loop = asyncio.get_running_loop()
         self._catching_up: asyncio.Task[str] | None = None
-        """Shared by all who ask at the same time."""
+        """The latest read index check, which concurrent probes share."""
         self._alive: dict[str, Check] = {"node": self._node_check, "disk": self._disk_check}
 
     def add_to(self, application: WebApplication) -> None:
-        """Serves them."""
+        """Register the probe routes."""
         ready: dict[str, Check] = {**self._alive, "leader": self._leader_check, "read-index": self._read_index_check}
         probes = self._of_etcd() if self._has_etcd_names else {"livez": self._alive, "readyz": ready}
         for probe, checks in probes.items():
@@ -63,11 +63,11 @@ class Probes:
         return {"livez": alive, "readyz": alive | ready}
 
     async def is_alive(self) -> bool:
-        """Return what `/livez` says."""
+        """Return whether `/livez` would succeed."""
         return not await self._alive_check()
 
     async def stop(self) -> None:
-        """Leaves nothing behind."""
+        """Cancel a pending read index check."""
         if self._catching_up is not None:
             self._catching_up.cancel()
             await asyncio.wait([self._catching_up])
@@ -75,7 +75,7 @@ class Probes:
     # Checks
 
     async def _node_check(self) -> str:
-        # That anything is answered shows that the loop runs.
+        # Any response proves that the event loop is running.
         return "the node has failed: see its log" if self._node.failed.done() else ""
 
     async def _disk_check(self) -> str:
@@ -101,7 +101,7 @@ class Probes:
     async def _read_index_check(self) -> str:
         if self._catching_up is None or self._catching_up.done():
             self._catching_up = self._loop.create_task(self._catch_up())
-        # Otherwise, a client that disconnects would cancel the answer for the others.
+        # A client that disconnects must not cancel the shared check.
         return await asyncio.shield(self._catching_up)
 
     async def _catch_up(self) -> str:
@@ -112,12 +112,13 @@ class Probes:
             return f"the node did not reach a confirmed read index within {READY_SECONDS:g} s"
         return ""
 
-    # Answers
+    # Handlers
 
     async def _health(self, request: Request, ready: dict[str, Check]) -> Response:
-        """As etcd's: `serializable` asks whether this node serves without the others.
+        """Serve `/health` like etcd. With `serializable=true`, the check needs no quorum.
 
-        Only this probe fails while puts are refused. A balancer that asks `/readyz` still passes the delete that cures.
+        Only this probe fails during a space alarm, so a load balancer that uses `/readyz` still routes the deletes that
+        free space.
         """
         checks = self._alive if request.query.get("serializable") == ["true"] else ready
         reasons = [reason for reason in [await check() for check in checks.values()] if reason]
@@ -140,7 +141,7 @@ class Probes:
 
 
 def add_probes_of_swap(application: WebApplication) -> None:
-    """Serve the probes of a node that waits in a swap: it is alive, and not ready."""
+    """Register the probes for an in-place migration, during which the node is live but not ready."""
 
     async def alive() -> str:
         return ""
@@ -163,13 +164,13 @@ def _health_response(reasons: list[str]) -> Response:
 
 
 def json_response(status: int, value: object) -> Response:
-    """A response for programs."""
+    """Return an uncacheable JSON response."""
     headers = [(b"content-type", b"application/json"), (b"cache-control", b"no-store")]
     return Response(status, headers, json.dumps(value, separators=(",", ":")).encode() + b"\n")
 
 
 async def _probe(name: str, checks: dict[str, Check], request: Request) -> Response:
-    """As Kubernetes' own: a line for each check if `verbose` is asked for, or one fails. `exclude` names others."""
+    """Run all checks but those in `exclude`. Like Kubernetes, list them on failure or with `verbose`."""
     excluded = request.query.get("exclude", ())
     results = {check: await ask() for check, ask in checks.items() if check not in excluded}
     is_well = not any(results.values())

@@ -1,7 +1,6 @@
-"""The activity of a node in the last minutes: a sample every two seconds, with or without a reader.
+"""A node's activity over the last few minutes, sampled every two seconds even if the page is not open.
 
-A sample is what was counted since the one before, so it costs a few differences of short lists, and nothing where
-requests are served.
+A sample is the difference between two readings of existing counters, so it adds no cost to the request path.
 """
 
 import time
@@ -21,27 +20,27 @@ MAX_SAMPLES: Final = 150
 """Five minutes."""
 
 _BATCHES: Final = "/meteora.kv.KvService/Batch"
-"""Calls that count as the operations in them."""
+"""The batch RPC, which is counted by its number of operations."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Sample:
-    """Two seconds. Rates are per second, times in seconds; a time is None if there was nothing to be measured."""
+    """One sampling interval. Rates are per second. Latencies are in seconds, or None without measurements."""
 
     at: float
-    """Since 1970."""
+    """Unix time in seconds."""
     requests: float
-    """Of clients, answered by this node, whatever the answer."""
+    """Rate of client requests that this node completed, including failures."""
     writes: float
-    """Applied here, of any node's clients."""
+    """Rate of writes applied on this node, from the clients of all nodes."""
     request_p50: float | None
     request_p99: float | None
     disk_p99: float | None
-    """Of writes to the log."""
+    """99th percentile of the log write latency."""
     slowest_disk: float
-    """The longest that a write to the log took, as far as its bucket tells; 0 if there was none."""
+    """Latency of the slowest log write, estimated from its histogram bucket, or 0 if there was none."""
     lags: Mapping[int, int]
-    """Entries that each member has yet to get, as the leader knows it, and this node to apply."""
+    """Lag in entries by node id, as returned by `lags`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +65,7 @@ class RecentWork:
         """Oldest first."""
 
     def take(self) -> None:
-        """Takes a sample now."""
+        """Take a sample."""
         before, now = self._before, self._counts()
         self._before = now
         seconds = max(now.at - before.at, 0.001)
@@ -100,16 +99,16 @@ class RecentWork:
 
 
 def lags(node: Node) -> dict[int, int]:
-    """How many entries this node has yet to apply; and, if it leads, how many each of the others has yet to get."""
+    """Return this node's apply lag and, on the leader, each peer's known replication lag, in entries."""
     status = node.status()
     behind = {peer: max(status.last_index - match, 0) for peer, match in known_matches(node).items()}
     return {**behind, node.node_id: status.commit_index - status.applied_index}
 
 
 def known_matches(node: Node) -> dict[int, int]:
-    """Up to where each of the other members has the log, if this node leads, and as far as it knows.
+    """Return the known match index of each peer, if this node is the leader.
 
-    Of one that it has not heard since it leads it knows nothing, and not that it lacks all.
+    An inactive peer with match index 0 is omitted, because that means unknown rather than an empty log.
     """
     return {
         peer: each.match_index
@@ -119,9 +118,9 @@ def known_matches(node: Node) -> dict[int, int]:
 
 
 def quantile(bounds: Sequence[float], counts: Sequence[int], share: float) -> float | None:
-    """About the value that `share` of all values don't exceed; None if there are none.
+    """Estimate the `share` quantile of a histogram, or return None if it is empty.
 
-    Within a bucket values are taken to lie evenly; beyond the last bound they are taken for that.
+    Values are interpolated linearly within a bucket, and clamped to the last bound.
     """
     left = share * sum(counts)
     if not left:

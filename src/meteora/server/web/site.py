@@ -1,6 +1,6 @@
-"""The plain HTTP of a node: probes, metrics, the status page, and the routes of calls in JSON.
+"""A node's plain HTTP routes: probes, metrics, the status page and the JSON API.
 
-It is served on the KV port and on the metrics port. The Raft port is for nodes only.
+The KV port serves all of them, and the metrics port only probes and metrics. The Raft port serves none.
 """
 
 from contextlib import AsyncExitStack
@@ -19,11 +19,11 @@ from meteora.transport.outgoing import GrpcTransport
 from meteora.web import WebApplication
 
 IGNORED_BODY_BYTES = 64 << 10
-"""Longest body of a request to `--metrics-address`. None has an effect, but some probes send one."""
+"""Maximum request body in bytes on `--metrics-address`. Bodies are ignored, but some probes send one."""
 
 
 def site_of_swap() -> WebApplication:
-    """Return the pages of a node that waits in a swap."""
+    """Return the web application that serves probes during an in-place migration."""
     application = WebApplication(IGNORED_BODY_BYTES)
     add_probes_of_swap(application)
     return application
@@ -39,7 +39,7 @@ def serve_web(
     transport: GrpcTransport,
     dialler: Dialler,
 ) -> None:
-    """Add all pages to the ports. `parts` stops their work."""
+    """Register all routes on the ports. Closing `parts` stops their background work."""
     config, node = member.config, member.node
     if ports.metrics is not None:
         in_the_clear = WebApplication(IGNORED_BODY_BYTES)

@@ -1,8 +1,8 @@
-"""The pages at `/` and `/keys`, and `/status.json`, which the first one asks every two seconds.
+"""The pages at `/` and `/keys`, and `/status.json`, which the status page polls every two seconds.
 
-The content is collected once a second at most, for any number of readers, and never without one. It has this node's
-view of the cluster; the other members report their progress themselves. No key and no value is in it, so it is
-open to all who reach the port, as `/metrics` is. The script of `/keys` reads keys as any client does, with a login.
+The status is collected on demand and cached for a second. It shows this node's view of the cluster, and the progress
+that the other members report. It contains no keys or values, so like `/metrics` it requires no login. The `/keys`
+script reads keys as an ordinary client, subject to authentication.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ from meteora.transport.outgoing import GrpcTransport
 from meteora.web import Handler, Request, Response, WebApplication
 
 FRESH_SECONDS: Final = 1.0
-"""For so long the same is answered to everybody."""
+"""Seconds for which `/status.json` is cached."""
 
 _FILES: Final = {
     "/": ("index.html", b"text/html; charset=utf-8"),
@@ -36,7 +36,7 @@ _FILES: Final = {
     },
     "/favicon.svg": ("favicon.svg", b"image/svg+xml"),
 }
-"""By the path: in the folder `page`."""
+"""File name in the `page` directory and content type, by URL path."""
 
 _SAFE: Final = [
     (
@@ -47,11 +47,11 @@ _SAFE: Final = [
     (b"referrer-policy", b"no-referrer"),
     (b"cross-origin-opener-policy", b"same-origin"),
 ]
-"""Nothing but what this node serves is run or shown, no text becomes HTML, and no other site's page holds this one."""
+"""Security headers: load only same-origin resources, never interpret text as HTML, and forbid framing."""
 
 
 class StatusPage:
-    """Serves one node's page, and keeps what its plots show."""
+    """One node's status page and the samples for its plots."""
 
     def __init__(
         self, node: Node, cluster_id: int, transport: GrpcTransport, recent: RecentWork, peers: PeerStatuses
@@ -62,19 +62,19 @@ class StatusPage:
         self._recent = recent
         self._peers = peers
         self._looking: asyncio.Task[bytes] | None = None
-        """Shared by all who ask within `FRESH_SECONDS`."""
+        """The latest status collection, shared by all requests within `FRESH_SECONDS`."""
         self._looked_at = 0.0
         self._watch = MemberWatch(node, transport)
         self._census = Census(node)
 
     def add_to(self, application: WebApplication) -> None:
-        """Serves the page and what it needs."""
+        """Register the routes for the pages, their assets and `/status.json`."""
         for path, (name, content_type) in _FILES.items():
             application.add("GET", path, _file(name, content_type))
         application.add("GET", "/status.json", self._serve)
 
     async def stop(self) -> None:
-        """Leaves nothing behind."""
+        """Cancel pending work and close the peer channels."""
         if self._looking is not None:
             self._looking.cancel()
             await asyncio.wait([self._looking])
@@ -95,7 +95,7 @@ class StatusPage:
         if looking is None or (looking.done() and (now - self._looked_at > FRESH_SECONDS or _has_failed(looking))):
             self._looked_at = now
             looking = self._looking = asyncio.create_task(self._look())
-        # Otherwise, a client that disconnects would cancel the answer for the others.
+        # A client that disconnects must not cancel the shared collection.
         body = await asyncio.shield(looking)
         return Response(200, [(b"content-type", b"application/json"), (b"cache-control", b"no-store"), *_SAFE], body)
 
@@ -103,7 +103,7 @@ class StatusPage:
 
     async def _look(self) -> bytes:
         await self._census.refresh()
-        # Where they are by what they say themselves, if they have moved.
+        # Use the links' addresses, which are newer than the member records if a peer has moved.
         members, links = self._node.members.by_id, self._transport.links
         answers = await self._peers.ask({each: link.address for each, link in links.items() if each in members})
         return json.dumps(self._seen(answers), separators=(",", ":")).encode()
@@ -131,9 +131,9 @@ class StatusPage:
         }
 
     def _has_majority(self, answers: dict[int, NodeStatusReply | None], unreachable: dict[int, str]) -> bool:
-        """Return whether this node leads a majority that it reaches, or its leader says that it leads.
+        """Return whether this node is the leader and reaches a quorum, or its leader confirms its role.
 
-        To know a leader is not enough: a node keeps one that is gone until its election timeout has passed.
+        Knowing a leader is not enough, because a node remembers a failed leader until its election timeout.
         """
         node = self._node
         if node.leads:
@@ -167,7 +167,7 @@ class StatusPage:
         source = self._node.status() if node_id == self._node.node_id else answer
         applied = None if source is None else source.applied_index
         return {
-            # As text: a number of JavaScript has 53 bits.
+            # A string, because JavaScript numbers have only 53 bits of precision.
             "id": str(node_id),
             "role": self._role(node_id, answer),
             "kv_address": member.kv_address,
@@ -180,7 +180,7 @@ class StatusPage:
         }
 
     def _lag(self, node_id: int, applied: int | None) -> int | None:
-        """Return the entries that a member lacks, if this node leads; else those that it has not applied."""
+        """Return a member's replication lag if this node knows its match index, else its apply lag, if known."""
         status = self._node.status()
         match_index = known_matches(self._node).get(node_id)
         if match_index is not None:
@@ -197,7 +197,7 @@ class StatusPage:
             return status.role.value
         if answer is None:
             return "voter"
-        # One that was cut off may still think that it leads.
+        # A partitioned former leader may still report itself as the leader.
         says = Role.FOLLOWER if answer.role == Role.LEADER else answer.role
         return Role.Name(says).lower().replace("_", "-")
 
@@ -207,7 +207,7 @@ def _has_failed(task: asyncio.Task[bytes]) -> bool:
 
 
 def _sample_row(sample: Sample) -> list[float | None]:
-    """Its numbers in the order that status.js knows; times in milliseconds."""
+    """Return a sample's values in the order that status.js expects, with latencies in milliseconds."""
     times = (sample.request_p50, sample.request_p99, sample.disk_p99)
     return [
         round(sample.at, 1),
@@ -218,7 +218,7 @@ def _sample_row(sample: Sample) -> list[float | None]:
 
 
 def _file(name: str, content_type: bytes) -> Handler:
-    """A handler for one file of the page."""
+    """Return a handler that serves one static file."""
     body = (files("meteora.server.web") / "page" / name).read_bytes()
     tag = f'"{hashlib.sha256(body).hexdigest()[:16]}"'.encode()
     headers = [(b"content-type", content_type), (b"cache-control", b"no-cache"), (b"etag", tag), *_SAFE]
