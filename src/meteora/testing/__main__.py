@@ -30,20 +30,20 @@ def main(words: Sequence[str] | None = None) -> int:
 
 
 def _parse(words: Sequence[str] | None) -> argparse.Namespace:
-    parser = argparse.ArgumentParser(prog="python -m meteora.testing", description="Simulates clusters that break.")
+    parser = argparse.ArgumentParser(prog="python -m meteora.testing", description="Simulate clusters under faults.")
     parser.add_argument("--first-seed", type=int, default=1, help="the seed of the first run")
-    parser.add_argument("--seeds", type=int, default=1, help="how many runs, each with the next seed")
-    parser.add_argument("--seconds", type=float, default=60.0, help="virtual seconds for which things go wrong")
-    parser.add_argument("--workers", type=int, default=1, help="how many runs at a time, each in a process of its own")
-    parser.add_argument("--story", choices=STORIES, help="tell this story with each seed")
-    parser.add_argument("--trace", type=Path, help="write every event of the runs to this file; with one worker only")
+    parser.add_argument("--seeds", type=int, default=1, help="number of runs, with consecutive seeds")
+    parser.add_argument("--seconds", type=float, default=60.0, help="virtual seconds of fault injection")
+    parser.add_argument("--workers", type=int, default=1, help="number of parallel worker processes")
+    parser.add_argument("--story", choices=STORIES, help="run this directed scenario with each seed")
+    parser.add_argument("--trace", type=Path, help="write every event to this file; requires a single worker")
     arguments = parser.parse_args(words)
     if arguments.workers < 1:
         parser.error("--workers must be at least 1")
     if not 0 < arguments.seconds < math.inf:
         parser.error("--seconds must be a number above 0")
     if arguments.workers > 1 and arguments.trace:
-        parser.error("--trace writes down one run after the other: leave --workers out")
+        parser.error("--trace requires a single worker: omit --workers")
     return arguments
 
 

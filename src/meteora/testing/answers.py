@@ -56,13 +56,15 @@ class Answers:
         if may_be_old(request):
             known_revision = 0
         if not known_revision + is_write <= revision <= self._replay.revision:
-            self._fail(f"revision {known_revision} was there before {request}, which is answered from {revision}")
+            self._fail(
+                f"revision {known_revision} existed before {request}, but the response is at revision {revision}"
+            )
         if is_write and self._writers.setdefault(revision, request) is not request:
             self._fail(f"revision {revision} was made by {self._writers[revision]} and by {request}")
         expected = self._expected(request, revision, is_write=is_write)
         response.ClearField("header")
         if response != expected:
-            self._fail(f"{request} is answered from {revision} by {response}, and by the model with {expected}")
+            self._fail(f"{request} returned {response} at revision {revision}, but the model returns {expected}")
 
     def _fail(self, what: str) -> NoReturn:
         self._replay.fail("answers are those of one keyspace", what)

@@ -162,7 +162,7 @@ class SimulatedPool(AsyncPool):
                 self._process, self._process.name, machine.raft_address, answer, timeout_seconds
             )
         except ConnectionRefused:
-            return Failure(AttemptOutcome.UNSERVED, "nobody listens there")
+            return Failure(AttemptOutcome.UNSERVED, "connection refused")
         except NotApplied as error:
             return Failure(AttemptOutcome.NOT_APPLIED, str(error))
         except TimeoutError:
@@ -182,7 +182,7 @@ class SimulatedPool(AsyncPool):
         """As the real pool."""
         machine = self._machine_at(endpoint)
         if machine.process is None or machine.node is None:
-            return Failure(AttemptOutcome.UNSERVED, "nobody listens there")
+            return Failure(AttemptOutcome.UNSERVED, "connection refused")
         call = _Stream(self._apis, self._process, machine, method.path, Context(self._metadata(method, metadata), None))
         call.send(request.SerializeToString(), has_more=True)
         return BidiStream(cast(Any, call), cast(Any, call), method, lambda: self.is_closed)
@@ -276,7 +276,7 @@ class _Stream:
         if self.is_over:
             return
         if self._loop.now - self._heard_at > SILENCE_SECONDS:
-            self._end(CallFailed(StatusCode.UNAVAILABLE, "the node is silent"))
+            self._end(CallFailed(StatusCode.UNAVAILABLE, "keepalive timed out"))
             self._out.send(self._cancel)
             return
         self._out.send(self._back.send, self._hear)

@@ -123,7 +123,7 @@ class Application:
                 for _ in range(10):
                     await asyncio.sleep(RETRY_SECONDS)
                     await self.client.put(PREFIX, b"short")
-                raise Violation(f"a full store refuses puts: it has taken {needed} values of {value_bytes} bytes")
+                raise Violation(f"a full store refuses puts: it accepted {needed} values of {value_bytes} bytes")
             self._apis.cluster.faults["full store"] += 1
             if lease is None:
                 await self.delete_all()

@@ -275,7 +275,7 @@ class Machine:
         if directory.cluster_id not in (0, identity.cluster_id):
             cluster.invariants.fail("a member keeps its identity", f"{self.name} has {identity}")
         if identity.cluster_id and cluster.cluster_id not in (0, identity.cluster_id):
-            cluster.invariants.fail("one cluster, one history", f"{self.name} has founded a second cluster")
+            cluster.invariants.fail("one cluster, one history", f"{self.name} has bootstrapped a second cluster")
         directory.instance_id, directory.cluster_id = identity.instance_id, identity.cluster_id
         cluster.cluster_id = cluster.cluster_id or identity.cluster_id
         directory.auto_replace &= not identity.cluster_id

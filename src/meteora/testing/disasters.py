@@ -150,7 +150,9 @@ def _begin(new: Cluster, first: Machine) -> None:
     model, highest = new.keyspace.model, max(each.keyspace.revision for each in earlier)
     oldest = 0 if model is None else model.compacted
     if not highest < oldest < 10**14:
-        raise Violation(f"revisions and fences rise: a history begins at {oldest}, and another one came to {highest}")
+        raise Violation(
+            f"revisions and fences rise: the new cluster starts at {oldest}, and an earlier one reached {highest}"
+        )
     new.invariants.begin_after(first.disk.base)
     first.start()
 
@@ -170,10 +172,10 @@ async def found_anew(cluster: Cluster, lost: Machine) -> None:
     while founder.is_up and cluster.loop.now < give_up_at:  # noqa: ASYNC110  time is simulated
         await asyncio.sleep(0.1)
     if rival.keyspace.revision > 1:
-        raise Violation(f"one cluster, one history: the application has written to that of {founder.name}")
+        raise Violation(f"one cluster, one history: the application wrote to the second cluster on {founder.name}")
     if founder.is_up:
-        raise Violation(f"one cluster, one history: {founder.name} serves a second one at {founder.raft_address}")
+        raise Violation(f"one cluster, one history: {founder.name} serves a second cluster at {founder.raft_address}")
     founder.start(joins=False)
     await outages.cut_off(founder, 0.5)
     if founder.is_up:
-        raise Violation(f"one cluster, one history: {founder.name} serves its own again after a restart")
+        raise Violation(f"one cluster, one history: {founder.name} serves the second cluster again after a restart")

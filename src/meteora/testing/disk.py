@@ -381,7 +381,7 @@ class Disk:
             self.damage = str(error)
         else:
             if (self.log_state, self.entries) not in possible:
-                self.damage = f"{self.log_state} is none of {[state for state, _ in possible]}"
+                self.damage = f"{self.log_state} is not one of {[state for state, _ in possible]}"
 
 
 def after(entries: Sequence[Entry], write: LogWrite) -> list[Entry]:

@@ -195,7 +195,9 @@ class EtcdClient:
             await login.log_in(machine)
             result = await send()
         if not isinstance(result, Failure):
-            self._cluster.invariants.fail("a request needs its permissions", f"{self._limited_user} may {request}")
+            self._cluster.invariants.fail(
+                "a request needs its permissions", f"user {self._limited_user} was allowed to send {request}"
+            )
 
     # Others, whose effects the log shows
 

@@ -244,7 +244,7 @@ class Invariants:
                 self._ensure(
                     agreed == term,
                     "leader completeness",
-                    f"{member.name} takes {index}@{term} for committed, others {index}@{agreed}",
+                    f"{member.name} has committed {index}@{term}, but other nodes committed {index}@{agreed}",
                 )
             else:
                 self._committed.append(term)
@@ -297,7 +297,8 @@ class Invariants:
         self._ensure(
             speaker == leader == member.name,
             "one leader speaks for a term",
-            f"{member.name} sends as the leader of term {term}, which is {leader}, and {speaker} was heard",
+            f"{member.name} sends as the leader of term {term}, but the leader is {leader} and the first sender was "
+            f"{speaker}",
         )
 
     def _note_vote(self, member: Member, term: int, candidate: int) -> None:
@@ -307,13 +308,15 @@ class Invariants:
         )
         state = member.disk.hard_state
         is_durable = state.term > term or state[:2] == (term, candidate)
-        self._ensure(is_durable, "a vote is durable", f"{member.name} votes in term {term}, its disk says {state}")
+        self._ensure(is_durable, "a vote is durable", f"{member.name} votes in term {term}, its disk has {state}")
 
     # Disks
 
     def appended(self, member: Member, entries: Sequence[Entry], previous_term: int, state: HardState) -> None:
         """Entries are on their way to a disk."""
-        self._ensure(not member.disk.has_failed, "a failed disk is not written again", f"{member.name} goes on")
+        self._ensure(
+            not member.disk.has_failed, "a failed disk is not written again", f"{member.name} writes to its log"
+        )
         self._writers.add(member.name)
         if len(self._writers) == 1 and not self.committed_index and not member.disk.last_index:
             # A crash took the founder's first write, which no node has seen. Another release writes other entries.
@@ -384,7 +387,9 @@ class Invariants:
         """A node's state at `index` has this digest."""
         known = self._states.setdefault(index, digest)
         self._ensure(
-            known == digest, "same index, same state", f"{member.name} holds other bytes than were seen at {index}"
+            known == digest,
+            "same index, same state",
+            f"the state of {member.name} differs from the state seen earlier at {index}",
         )
 
     def applied(self, member: Member, entries: Sequence[Entry], results: Sequence[Applied]) -> None:
@@ -445,7 +450,7 @@ class Invariants:
         self._ensure(
             self._applied[entry.index] == entry,
             "state machine safety",
-            f"{member.name} applies another entry than others at {entry.index}@{entry.term}",
+            f"{member.name} applies a different entry than other nodes at {entry.index}@{entry.term}",
         )
 
     # At the end
@@ -461,7 +466,7 @@ class Invariants:
             low = max(one.disk.base.index, other.disk.base.index)
             logs = [[each for each in replica.disk.entries if each.index > low] for replica in (one, other)]
             self._ensure(
-                logs[0] == logs[1], "logs agree", f"{one.name} and {other.name} hold other entries after {low}"
+                logs[0] == logs[1], "logs agree", f"{one.name} and {other.name} hold different entries after {low}"
             )
 
 

@@ -78,7 +78,7 @@ def lease_story(seconds: float) -> Story:
         await asyncio.gather(owners.run(seconds), nemesis.run_for(seconds), _depose(cluster, seconds))
         nemesis.heal()
         timeout_seconds = TIMEOUT_SECONDS + 2 * max(TTLS) / (1 - cluster.clock_skew)
-        await _until(owners.are_forgotten, "the end of all leases", cluster, timeout_seconds)
+        await _until(owners.are_forgotten, "the expiry of all leases", cluster, timeout_seconds)
 
     return Story(tell, machines=3, snapshot_catchup_entries=1)
 
@@ -100,7 +100,7 @@ async def _depose(cluster: Cluster, seconds: float) -> None:
 
 async def all_vote(cluster: Cluster) -> None:
     """Wait until all machines have a vote."""
-    await _until(lambda: len(_voters(cluster)) == len(cluster.machines), "all votes", cluster)
+    await _until(lambda: len(_voters(cluster)) == len(cluster.machines), "the promotion of all learners", cluster)
 
 
 def _voters(cluster: Cluster) -> frozenset[int]:
@@ -114,7 +114,7 @@ async def _until(
     give_up_at = cluster.loop.now + timeout_seconds
     while not holds():
         if cluster.loop.now > give_up_at:
-            raise Violation(f"leases: {what} has not come within {timeout_seconds:g} s without faults")
+            raise Violation(f"leases: {what} did not happen within {timeout_seconds:g} s without faults")
         await asyncio.sleep(POLL_SECONDS)
 
 
@@ -162,7 +162,7 @@ class Owners:
             state = machine.state_machine
             for lease, (granted_at, until) in self._promised.items():
                 if state.applied_index >= granted_at and lease not in state.leases:
-                    raise Violation(f"leases live as promised: {lease} has ended {until - now:.3f} s early")
+                    raise Violation(f"leases live as promised: {lease} expired {until - now:.3f} s early")
 
     async def _ask_old_leaders(self) -> None:
         while not self._is_over:
@@ -240,7 +240,7 @@ class Owners:
             ttl_seconds = await self._apis.of(machine).leases.renew(lease, _soon(), is_routine=is_routine)
             if ttl_seconds and machine.is_leader and machine.term < newest_term:
                 # An error of this process alone would end as a request without an answer.
-                what = f"a leader of term {machine.term} promises in {newest_term}"
+                what = f"a leader of term {machine.term} renewed a lease in term {newest_term}"
                 self._cluster.invariants.fail("leases live as promised", what)
             return ttl_seconds
 
@@ -260,7 +260,7 @@ class Owners:
         """Raise `Violation` if a lease must live that is said to have ended."""
         _, until = self._promised.get(lease, (0, 0.0))
         if until > self._cluster.loop.now:
-            raise Violation(f"leases live as promised: {lease} is said to have ended")
+            raise Violation(f"leases live as promised: {lease} was reported as expired too early")
 
     async def _ask(self, serve: Callable[[Machine], Awaitable[T]]) -> T | None:
         """Return what a machine answers; None if it doesn't."""

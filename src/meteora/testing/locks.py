@@ -84,7 +84,7 @@ async def by_lock_service(client: SimulatedClient, machine: Machine, ttl_seconds
         response = await calls.pool.send(machine.kv_address, LOCK, lambda: request, WAIT_SECONDS)
         claim = None if isinstance(response, Failure) else await client.entry(response.key)
         if claim is None:
-            raise NotApplied("the service has not given the lock")
+            raise NotApplied("the Lock service did not grant the lock")
         lease.check()
         yield AsyncLock(calls, "lock", lease, claim.created, claim.key)
 
@@ -143,7 +143,7 @@ class Holders:
         end = self._cluster.loop.now + TIMEOUT_SECONDS
         while not all(task.done() for task in self._tasks):
             if self._cluster.loop.now > end:
-                raise Violation("progress: a client waits for a lock that nobody has")
+                raise Violation("progress: a client is still waiting for the lock after the faults")
             self._look()
             await asyncio.sleep(POLL_SECONDS)
         await asyncio.gather(*self._tasks)

@@ -78,7 +78,7 @@ async def read_at_new_members(apis: Apis) -> None:
             if lacks_login(result):
                 return
             if not isinstance(result, Failure):
-                machine.cluster.invariants.fail("a new member is closed", f"{name} answers without a login")
+                machine.cluster.invariants.fail("a new member is closed", f"{name} served an unauthenticated read")
             await asyncio.sleep(LOOK_SECONDS)
 
     async with asyncio.TaskGroup() as readers:
@@ -123,4 +123,4 @@ async def check_tokens(apis: Apis) -> None:
         if await is_refused(used):
             raise Violation("a token lives while it is used: a node has refused it")
     if not await is_refused(unused):
-        raise Violation("an unused token ends: a node accepts it after twice its time")
+        raise Violation("an unused token ends: a node accepts it after twice its TTL")

@@ -202,7 +202,7 @@ class SimulatedLoop(AbstractEventLoop):
         if process.after_step is not None:
             process.after_step()
         if self.steps > self._last_step_of_instant:
-            raise Deadlock(f"the clock has stood at {self.now:.6f} for {MAX_STEPS_AT_ONE_INSTANT} steps")
+            raise Deadlock(f"the clock has been stuck at {self.now:.6f} for {MAX_STEPS_AT_ONE_INSTANT} steps")
 
     def _advance(self) -> None:
         if not self._timers:

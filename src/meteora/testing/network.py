@@ -194,7 +194,7 @@ class SimulatedTransport(Transport):
         """On a call of its own (`meteora.testing.snapshot_streams`)."""
         stream = self._streams.get(peer)
         if stream is None:
-            raise SnapshotNotSent(f"node {peer} is no peer any more")
+            raise SnapshotNotSent(f"node {peer} is no longer a peer")
         await send_snapshot(
             self._network,
             self.process,

@@ -108,7 +108,7 @@ class SimulatedNodeDisk(NodeDisk):
         name = read_last_state(disk.log_files).state_directory or FIRST_STATE
         path = disk.root / name
         if name != FIRST_STATE and not path.is_dir():
-            raise Corruption(f"simulated: {path}, which holds the state, is gone")
+            raise Corruption(f"simulated: the state directory {path} is missing")
         machine.state_machine = CheckedStateMachine(machine, self._cluster, path)
         return machine.state_machine
 

@@ -72,7 +72,7 @@ async def check_idle(apis: Apis) -> None:
         leases = (lease for machine in cluster.running() for lease in machine.state_machine.leases.values())
         return all(lease.ttl_seconds > SHORT_LEASE_SECONDS for lease in leases)
 
-    await until(cluster, have_leases_ended, "end of dead leases", 3 * SHORT_LEASE_SECONDS)
+    await until(cluster, have_leases_ended, "expiry of abandoned leases", 3 * SHORT_LEASE_SECONDS)
     await until(cluster, lambda: all(SWEEP_KEY not in each.state for each in cluster.running()), "end of the sweep")
     give_up_at = cluster.loop.now + RECOVERY_SECONDS
     while True:

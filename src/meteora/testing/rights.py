@@ -104,9 +104,9 @@ class Rights:
         )
         await asyncio.sleep(SETTLE_SECONDS)
         if (await self._as_root("KV/Range", **_keys_of(name))).kvs != before.kvs:
-            raise Violation(f"{RULE}: keys have changed after '{end}', with {late.name} late")
+            raise Violation(f"{RULE}: keys have changed after '{end}', with {late.name} lagging")
         if any(isinstance(each, rpc_pb2.LeaseKeepAliveResponse | rpc_pb2.LeaseRevokeResponse) for each in results):
-            raise Violation(f"{RULE}: a lease was renewed or revoked after '{end}', with {late.name} late")
+            raise Violation(f"{RULE}: a lease was renewed or revoked after '{end}', with {late.name} lagging")
         await self._as_root("Auth/AuthDisable")
 
     async def end_before_crash(self, end: str) -> None:

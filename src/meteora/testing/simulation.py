@@ -347,11 +347,11 @@ class Simulation:
             return all(machine.state_machine.level == OWN_RELEASE.level for machine in cluster.running())
 
         application.find_cluster()
-        await finish(cluster, application.stop(), "end of the application's call")
-        await until(cluster, has_last_level, "rise of the feature level")
+        await finish(cluster, application.stop(), "completion of the application's call")
+        await until(cluster, has_last_level, "feature level upgrade")
         tokens = [finish(cluster, check_tokens(apis), "login")] if cluster.conditions.token_seconds else []
         await asyncio.gather(check_puts(cluster, application), *tokens)
-        await until(cluster, application.knows_all, "mirror that knows all")
+        await until(cluster, application.knows_all, "up-to-date mirror")
         if cluster.conditions.token_seconds:
             await finish(cluster, check_stale_password(apis), "login")
 
@@ -364,12 +364,12 @@ class Simulation:
                 # A busy leader drops a long proposal, and a retry needs a session. A new, short write must succeed.
                 outcome = await client.operate(OperationKind.DELETE, b"key0", 10.0)
             if outcome is not Outcome.DONE:
-                raise Violation(f"progress: a write to a whole cluster is {outcome.value}; {self.cluster.describe()}")
+                raise Violation(f"progress: a write to a healthy cluster is {outcome.value}; {self.cluster.describe()}")
         await until(self.cluster, self._agrees, "agreement")
         for key in range(10):
             await self._clients[0].operate(OperationKind.GET, b"key%d" % key, 10.0)
         if self._etcd_users is not None:
-            await until(self.cluster, self._etcd_users.know_all, "watch that knows all")
+            await until(self.cluster, self._etcd_users.know_all, "up-to-date watches")
             await self._etcd_users.read_everywhere()
 
     def _members(self) -> list[Machine]:

@@ -68,9 +68,9 @@ class Undos:
     def check_plan(self, request: history_pb2.UndoReq, reply: history_pb2.PlanUndoReply, known_revision: int) -> None:
         """Check a plan. It has to know `known_revision`, which was there before the request."""
         if not known_revision <= reply.planned_at <= self._replay.revision:
-            self._fail(f"revision {known_revision} was there before the plan {reply}")
+            self._fail(f"revision {known_revision} existed before the plan {reply}")
         if list(reply.steps) != (expected := model_plan(self._model, request)):
-            self._fail(f"the plan for {request} is {reply}, and that of the model {expected}")
+            self._fail(f"the plan for {request} is {reply}, but the model's plan is {expected}")
 
     def check_undo(self, request: history_pb2.UndoReq, reply: history_pb2.UndoReply | Failure) -> None:
         """Check the outcome of an undo."""
@@ -98,7 +98,7 @@ class Undos:
             if revision <= self.first_revision or written or is_end_of_lease or revision in self._done:
                 continue
             if not any(self._made(request, revision) for request in self._unknown):
-                self._fail(f"revision {revision} is not all of an undo that may be applied: {changes}")
+                self._fail(f"revision {revision} matches no undo with an unknown outcome: {changes}")
 
     def _values(self, request: history_pb2.UndoReq) -> Mapping[bytes, bytes | None]:
         """Return the values that an undo gives to keys; None for a key that it deletes."""

@@ -121,20 +121,20 @@ class _Watch:
             for event in (each for each in expected if each.kv.mod_revision == first_revision):
                 event.ClearField("prev_kv")
         if list(events) != expected:
-            self._fail(f"the events {events} came in the place of {expected}")
+            self._fail(f"received the events {events}, but expected {expected}")
         self.request.start_revision = last_revision + 1
         self.take_promise(header_revision)
 
     def take_promise(self, revision: int) -> None:
         """Take note that no event up to a revision is still to come."""
         if revision > self._keyspace.revision or any(self.missing(revision)):
-            self._fail(f"it was promised that nothing up to {revision} is still to come")
+            self._fail(f"progress up to revision {revision} was reported too early")
         self.request.start_revision = max(self.request.start_revision, revision + 1)
 
     def _take_end(self, response: rpc_pb2.WatchResponse) -> None:
         model = self._keyspace.model
         if model is None or not self.request.start_revision < response.compact_revision <= model.compacted:
-            self._fail(f"it was ended by {response}")
+            self._fail(f"the watch was cancelled unexpectedly: {response}")
         self.request.start_revision = response.compact_revision
 
     def _fail(self, what: str) -> NoReturn:
@@ -227,6 +227,8 @@ class Watcher:
             return
         # Questions may share an answer.
         if not self._asked_at or response.header.revision < self._asked_at.popleft():
-            self._cluster.keyspace.fail("watches see what the log says", f"a promise came before its time: {response}")
+            self._cluster.keyspace.fail(
+                "watches see what the log says", f"unrequested or stale progress notification: {response}"
+            )
         for watch_id in created:
             self._watches[watch_id].take_promise(response.header.revision)
