@@ -1,6 +1,6 @@
-"""Tools to test programs on Meteora, and Meteora itself: histories, and the linearizability checker.
+"""Test tools for Meteora and its applications: operation histories and a linearizability checker.
 
-Nothing in the product imports this room.
+Production code never imports this package.
 """
 
 from meteora.testing.history import History, Operation, OperationKind

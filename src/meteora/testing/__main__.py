@@ -1,4 +1,4 @@
-"""`python -m meteora.testing`: simulated runs, in the order of their seeds; exit status 1 if any of them fails."""
+"""The simulator's command line, `python -m meteora.testing`. The exit status is 1 if any seed fails."""
 
 import argparse
 import math
@@ -13,7 +13,7 @@ from meteora.testing.runs import STORIES, Outcome, outcomes
 
 
 def main(words: Sequence[str] | None = None) -> int:
-    """Run the seeds that the command line asks for."""
+    """Run the seeds given on the command line, and return the exit status."""
     arguments = _parse(words)
     seeds = range(arguments.first_seed, arguments.first_seed + arguments.seeds)
     began_at = time.monotonic()
@@ -48,7 +48,7 @@ def _parse(words: Sequence[str] | None) -> argparse.Namespace:
 
 
 def summary_text(done: Sequence[Outcome], took_seconds: float) -> str:
-    """All runs in a few lines."""
+    """Return a two-line summary of all runs."""
     reports = [outcome.report for outcome in done]
     faults: Counter[str] = Counter()
     for report in reports:

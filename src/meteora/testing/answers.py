@@ -1,12 +1,12 @@
-"""The answers of etcd's API to clients must be those of the plain model at the revisions that they name.
+"""Checks of etcd API responses against the reference model at the revision in their header.
 
-Revisions are the order of all writes. So a history is linearizable if three things hold, and each takes one look:
+Revisions order all writes, so no search is needed. A history is linearizable if three conditions hold:
 
-- An answer is what the model says at its revision.
-- Its revision is no older than what was done before the request.
-- No two writes have made the same revision.
+- Each response matches the model at its revision.
+- That revision is at least the latest revision at the time of the request.
+- No two writes created the same revision.
 
-A write without an answer shows by its values, which no other write has: they appear once, or never.
+Written values are unique, so a write without a response is checked by its values: each may appear at most once.
 """
 
 from collections import Counter
@@ -23,35 +23,35 @@ Response = rpc_pb2.RangeResponse | rpc_pb2.PutResponse | rpc_pb2.DeleteRangeResp
 
 
 class Answers:
-    """All that the clients of a run were answered."""
+    """A checker for all responses that the clients of a run receive."""
 
     def __init__(self, replay: Replay, first_revision: int = 0) -> None:
         self._replay = replay
         self._first_revision = first_revision
-        """Earlier revisions are those of other clients, before a restore or a recovery."""
+        """The revision at the start. Revisions up to it come from other clients, as after a restore or recovery."""
         self._writers: dict[int, Request] = {}
-        """Which acknowledged write made a revision."""
+        """The acknowledged write that created each revision."""
         self._sent: set[bytes] = set()
         """The values of all writes."""
         self._not_done: set[bytes] = set()
-        """Those of writes that were certainly not done."""
+        """The values of writes that were definitely not applied."""
 
     def sent(self, request: Request) -> None:
-        """A client has sent a request."""
+        """Record the values of a request that a client sends."""
         self._sent.update(_values(request))
 
     def was_refused(self, request: Request, reason: str) -> None:
-        """A client was told why its request did nothing."""
+        """Record that a request had no effect, and check that a revision error was justified."""
         self._not_done.update(_values(request))
         if isinstance(request, rpc_pb2.RangeRequest) and "required revision" in reason:
             model = self._replay.model
             is_gone = model is not None and request.revision < model.compacted
-            # A client asks for revisions that there are, but an old state may lack them.
+            # Clients request only existing revisions, but a serializable read may reach a node that lags behind.
             if not (is_gone if "compacted" in reason else request.serializable):
                 self._fail(f"{request} was refused: {reason}")
 
     def check(self, request: Request, response: Response, known_revision: int) -> None:
-        """Check an answer. It has to know `known_revision`, which was there before the request."""
+        """Check a response. `known_revision` is the latest revision at the time of the request."""
         revision, is_write = response.header.revision, _has_changed(response)
         if may_be_old(request):
             known_revision = 0
@@ -83,7 +83,7 @@ class Answers:
         return response if whole is request else _answer_in(response.responses[0])
 
     def check_values(self) -> None:
-        """Check the writes without an answer, once all is over."""
+        """Check at the end of a run that no write was applied twice, and no rejected write was applied."""
         model = self._replay.model
         if model is None:
             return
@@ -100,7 +100,7 @@ class Answers:
 
 
 class _Answer:
-    """Goes through a request and what it came to, side by side."""
+    """A builder of the expected response, which walks a request and the model's result in step."""
 
     def __init__(self, model: Model, done: Done) -> None:
         self._model = model
@@ -139,7 +139,7 @@ class _Answer:
 
 
 def key_value(key: bytes, pair: Pair) -> kv_pb2.KeyValue:
-    """Return a key as etcd has it."""
+    """Convert a key and its model `Pair` to etcd's `KeyValue`."""
     return kv_pb2.KeyValue(key=key, **pair._asdict())
 
 
@@ -155,14 +155,14 @@ def _operation(request: Request) -> rpc_pb2.RequestOp:
 
 
 def _answer_in(operation: rpc_pb2.ResponseOp) -> Response:
-    """Return the answer to an operation, without its header."""
+    """Return the response inside a `ResponseOp`, without its header."""
     answer: Response = getattr(operation, operation.WhichOneof("response") or "")
     answer.ClearField("header")
     return answer
 
 
 def may_be_old(request: Request) -> bool:
-    """Return whether any node may answer by itself: the request has serializable ranges, and no other operation."""
+    """Return whether the response may be stale, because the request consists only of serializable ranges."""
     return {isinstance(each, rpc_pb2.RangeRequest) and each.serializable for each in _flattened(request)} == {True}
 
 
@@ -175,7 +175,7 @@ def _flattened(request: Request) -> list[Request]:
 
 
 def _has_changed(response: Response) -> bool:
-    """Return whether an answer tells of a change."""
+    """Return whether a response reports a change."""
     match response:
         case rpc_pb2.PutResponse():
             return True
@@ -187,7 +187,7 @@ def _has_changed(response: Response) -> bool:
 
 
 def _values(request: Request) -> Iterator[bytes]:
-    """Return the values that a request may give to keys."""
+    """Yield the values that a request may write."""
     match request:
         case rpc_pb2.PutRequest() if not request.ignore_value:
             yield request.value

@@ -1,4 +1,4 @@
-"""The service of simulated machines: the real services behind the real policy, without HTTP/2."""
+"""The client API of simulated machines: the real services behind the real policy, without HTTP/2."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
@@ -27,10 +27,10 @@ from meteora.testing.peer_calls import SimulatedDialler
 from meteora.transport.interface import Identity
 
 REQUEST_SECONDS: Final = 7.0
-"""Longest time for a request, the default of a node."""
+"""Request timeout in seconds, the same as a node's default."""
 
 LEADER_SECONDS: Final = 2.0
-"""For an answer of the leader about leases."""
+"""Timeout in seconds for the leader to handle a forwarded lease request."""
 
 Metadata = Sequence[tuple[str, str]]
 
@@ -45,10 +45,10 @@ class _Client(NamedTuple):
 
 
 class Context:
-    """As much of a `ServerCall` as the policy and the services use."""
+    """The subset of `ServerCall` that the policy and the services use."""
 
     def __init__(self, metadata: Metadata, deadline: float | None) -> None:
-        """`deadline` is by the clock of the machine. None: there is none."""
+        """Create a context. `deadline` is a time on the machine's clock, or None for no deadline."""
         self.metadata = {key.encode(): value.encode() for key, value in metadata}
         self.stream = _Client()
         self._deadline = deadline
@@ -63,7 +63,7 @@ class Context:
 
 
 class _CheapHasher(PasswordHasher):
-    """Argon2 with the least work, and the same salt in every run."""
+    """Argon2 with minimal cost and a fixed salt."""
 
     def __init__(self) -> None:
         super().__init__(time_cost=1, memory_cost=8, parallelism=1)
@@ -74,7 +74,7 @@ class _CheapHasher(PasswordHasher):
 
 def _administration(machine: Machine, node: Node, cluster: Cluster) -> Administration:
     passwords = Passwords()
-    passwords._hasher = _CheapHasher()  # noqa: SLF001  no node may have a setting for weak hashes
+    passwords._hasher = _CheapHasher()  # noqa: SLF001  nodes deliberately have no option for weak hashes
     line = LeaderLine(SimulatedDialler(machine), lambda: "")
     administration = Administration(node, passwords, token_ttl_seconds=cluster.conditions.token_seconds, line=line)
     administration.logins = Logins(cluster.loop.time)
@@ -98,31 +98,31 @@ class Api:
             disconnected=frozenset,
             directory=cluster.files,
         )
-        services = Services(backend, kv=Port(self))  # type: ignore[arg-type]  # it registers handlers alone
+        services = Services(backend, kv=Port(self))  # type: ignore[arg-type]  # only registers handlers
         self.leases = services.lease_requests
 
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Any]) -> None:
-        """Take the handlers of a service."""
+        """Register the handlers of a service."""
         self._handlers.update({f"/{service_name}/{name}": each for name, each in method_handlers.items()})
 
     def add_fast_methods(self, service_name: str, methods: Mapping[str, FastHandler]) -> None:
-        """Take the handlers that run without a task."""
+        """Register the handlers that run without a task."""
         self._fast.update({f"/{service_name}/{name}": each for name, each in methods.items()})
 
     def add_duplex_methods(self, service_name: str, methods: object) -> None:
-        """Do nothing: their registered handlers run the same objects."""
+        """Do nothing: the registered handlers of these methods run the same code."""
 
     def refuse_by(self, code: object) -> None:
         """Do nothing: a simulated port has no limits."""
 
     def screen_long_requests(self, screen: object) -> None:
-        """Do nothing: no simulated call comes by plain HTTP."""
+        """Do nothing: simulated calls never use plain HTTP."""
 
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[Any]) -> None:
-        """Do nothing, as the real server."""
+        """Do nothing, like the real server."""
 
     async def call(self, path: str, request: bytes, context: Context) -> bytes:
-        """Return the only response to a request. Raises `CallFailed`."""
+        """Handle one request and return one response. Raises `CallFailed`."""
         if path in self._fast:
             serve = partial(self._fast[path], request, context.metadata, context.time_remaining(), context.stream)
             return _whole(await without_task(serve))
@@ -134,7 +134,7 @@ class Api:
         return _whole(handler.response_serializer(await handler.unary_unary(message, context)))
 
     async def stream(self, path: str, requests: AsyncIterator[bytes], context: Context) -> AsyncGenerator[bytes, None]:
-        """Return the responses to a stream of requests, as they come. Raises `CallFailed`."""
+        """Yield the responses to a request stream. Raises `CallFailed`."""
         handler = self._handlers[path]
         parsed = (handler.request_deserializer(request) async for request in requests)
         async with aclosing(handler.stream_stream(parsed, context)) as responses:
@@ -144,7 +144,7 @@ class Api:
 
 
 def without_task(work: Callable[[], Awaitable[_T]]) -> asyncio.Future[_T]:
-    """Run a coroutine by the driver of the fast path. Cancelling the future of its result cancels the coroutine."""
+    """Run a coroutine with the fast path's driver. Cancelling the returned future cancels the coroutine."""
     loop, driver = asyncio.get_running_loop(), Driver()
     result: asyncio.Future[_T] = loop.create_future()
 
@@ -177,11 +177,11 @@ class Apis:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.requests = 0
-        """Requests that clients have sent, those on streams included."""
+        """Number of requests that clients have sent, including requests on streams."""
         self._apis: WeakKeyDictionary[Node, Api] = WeakKeyDictionary()
 
     def of(self, machine: Machine) -> Api:
-        """Return what a machine serves. Call it in the machine's process. Raises `NotApplied` while it is starting."""
+        """Return a machine's services. Call this in its process. Raises `NotApplied` during startup."""
         node = node_of(machine)
         api = self._apis.get(node)
         if api is None:

@@ -1,7 +1,6 @@
-"""The real asyncio client in a simulated process: its requests go over the simulated network.
+"""The real asyncio client, running in a simulated process on the simulated network.
 
-A stream is what TCP makes of that network: nothing is lost or comes out of order, and a connection ends if nothing was
-heard from the other end for long.
+Streams behave like TCP: messages are never lost or reordered, and a connection closes after a keepalive timeout.
 """
 
 import asyncio
@@ -33,17 +32,17 @@ from meteora.testing.network import ConnectionRefused
 T = TypeVar("T")
 
 RESEND_SECONDS: Final = 0.2
-"""Between two attempts of TCP to get a packet through a cut."""
+"""Seconds between TCP retransmissions during a partition."""
 
 UNREAD_MESSAGES: Final = 3
-"""Messages of a stream that a client may leave unread. Then the node has to wait."""
+"""Flow control window of a stream, in messages. The node waits while this many are unread."""
 
 SILENCE_SECONDS: Final = 3 * KEEPALIVE_SECONDS
-"""Without a sign of life for so long, a client gives a connection up."""
+"""Seconds without a response after which a client closes the connection."""
 
 
 class SimulatedClient(AsyncClient):
-    """A client in a process of its own. Call it in that process."""
+    """A client that belongs to a simulated process. Call its methods only in that process."""
 
     def __init__(
         self,
@@ -61,7 +60,7 @@ class SimulatedClient(AsyncClient):
 async def run_client(
     apis: Apis, process: Process, use: Callable[[SimulatedClient], Awaitable[T]], timeout_seconds: float = 5.0
 ) -> T:
-    """Return what `use` returns, which gets a client in a simulated process."""
+    """Run `use` with a new client in a simulated process, and return its result."""
 
     async def work() -> T:
         async with SimulatedClient(apis, process, timeout_seconds) as client:
@@ -88,7 +87,7 @@ class _Calls(BatchingCalls):
 
 
 class SimulatedPool(AsyncPool):
-    """The way of single requests, and of streams, from a simulated process to the machines."""
+    """A connection pool that carries unary calls and streams from a simulated process to the machines."""
 
     def __init__(
         self, apis: Apis, process: Process, login: Login | None = None, cluster_id: Callable[[], int] = lambda: 0
@@ -102,7 +101,7 @@ class SimulatedPool(AsyncPool):
             headers = (*headers, (b"meteora-cluster", b"%016x" % self._cluster_id()))
         return [*((key.decode(), value.decode()) for key, value in headers), *(self._login.metadata or ())]
 
-    async def send(  # noqa: PLR0917  as the real pool
+    async def send(  # noqa: PLR0917  overrides the real pool
         self,
         endpoint: str,
         method: Method[RequestT, ReplyT],
@@ -111,9 +110,9 @@ class SimulatedPool(AsyncPool):
         metadata: Callable[[], Sequence[Header]] | None = None,
         spare_seconds: float = 0.0,  # noqa: ARG002  messages arrive whole
         *,
-        etcd_id: int = 0,  # noqa: ARG002  no machine runs an etcd
+        etcd_id: int = 0,  # noqa: ARG002  no machine runs etcd
     ) -> ReplyT | Failure:
-        """As the real pool, but that a lost packet is not sent again."""
+        """Send a unary request like the real pool, but without retransmitting lost packets."""
         message = made(lambda: request().SerializeToString())
         if isinstance(message, Failure):
             return message
@@ -122,7 +121,7 @@ class SimulatedPool(AsyncPool):
         )
         return failure_of(result) if isinstance(result, CallFailed) else result
 
-    def begin(  # noqa: PLR0917  as the real pool
+    def begin(  # noqa: PLR0917  overrides the real pool
         self,
         endpoint: str,
         method: Method[RequestT, ReplyT],
@@ -131,7 +130,7 @@ class SimulatedPool(AsyncPool):
         on_result: Callable[[ReplyT | CallFailed | Failure], object],
         spare_seconds: float = 0.0,  # noqa: ARG002  messages arrive whole
     ) -> Callable[[], None] | None:
-        """As the real pool. An unexpected error ends the run."""
+        """Start a unary call, and return a function that cancels it. An unexpected error fails the run."""
         message, sent = request.SerializeToString(), self._metadata(method, ())
         call = asyncio.ensure_future(self._call(endpoint, method, message, sent, timeout_seconds))
         is_cancelled = False
@@ -176,10 +175,10 @@ class SimulatedPool(AsyncPool):
         request: RequestT,
         metadata: Sequence[Header] = (),
         *,
-        has_more: bool = False,  # noqa: ARG002  the stream stays open, as gRPC allows it
-        etcd_id: int = 0,  # noqa: ARG002  no machine runs an etcd
+        has_more: bool = False,  # noqa: ARG002  the stream stays open, which gRPC allows
+        etcd_id: int = 0,  # noqa: ARG002  no machine runs etcd
     ) -> BidiStream[RequestT, ReplyT] | Failure:
-        """As the real pool."""
+        """Open a stream and send its first request."""
         machine = self._machine_at(endpoint)
         if machine.process is None or machine.node is None:
             return Failure(AttemptOutcome.UNSERVED, "connection refused")
@@ -189,7 +188,7 @@ class SimulatedPool(AsyncPool):
 
     def _machine_at(self, endpoint: str) -> Machine:
         cluster = self._apis.cluster
-        # Only a client that knows its cluster is safe from a rival, so no other one meets it.
+        # Only clients that know their cluster id are protected from a rival cluster, so only they are routed to it.
         rivals = cluster.rival.running() if cluster.rival is not None and self._cluster_id() else []
         return next(each for each in (*rivals, *cluster.machines.values()) if each.kv_address == endpoint)
 
@@ -205,7 +204,7 @@ class _Way:
         self._last_arrival = 0.0
 
     def send(self, take: Callable[..., object], *arguments: object) -> None:
-        """Have the other end call `take`, once it gets through, and after all that was sent before."""
+        """Call `take` in the receiver's process once the link is up, after all earlier messages."""
         self._waiting.append((take, arguments))
         if len(self._waiting) == 1:
             self._transmit()
@@ -222,10 +221,10 @@ class _Way:
 
 
 class _Stream:
-    """A call with streams both ways, as `BidiStream` uses it, and the connection that it has for itself."""
+    """A bidirectional streaming call and its dedicated connection, with the interface that `BidiStream` uses."""
 
     announced_bytes = received_bytes = 0
-    """As `ClientCall`: messages arrive whole here."""
+    """Progress counters of `ClientCall`. They stay 0, because simulated messages arrive whole."""
 
     def __init__(self, apis: Apis, process: Process, machine: Machine, path: str, context: Context) -> None:
         assert machine.process is not None
@@ -244,7 +243,7 @@ class _Stream:
         self._out.send(self._begin, apis, machine, path, context)
         self._check()
 
-    # At the node
+    # Server side
 
     def _begin(self, apis: Apis, machine: Machine, path: str, context: Context) -> None:
         self._serving = asyncio.ensure_future(self._serve(apis, machine, path, context))
@@ -269,10 +268,10 @@ class _Stream:
         if self._serving is not None:
             self._serving.cancel()
 
-    # At the client
+    # Client side
 
     def _check(self) -> None:
-        """Ping the node, and give the connection up if it was silent for long."""
+        """Ping the node, or close the connection after `SILENCE_SECONDS` without a response."""
         if self.is_over:
             return
         if self._loop.now - self._heard_at > SILENCE_SECONDS:
@@ -297,7 +296,7 @@ class _Stream:
             self._on_progress()
 
     def tell(self, on_progress: Callable[[], object]) -> None:
-        """As `ClientCall`; likewise all that follows."""
+        """Set the progress callback. This method and the next four implement `ClientCall`."""
         self._on_progress = on_progress
 
     def send(self, message: bytes, *, has_more: bool) -> None:  # noqa: ARG002  the stream stays open
@@ -320,7 +319,7 @@ class _Stream:
             self._out.send(self._cancel)
 
     def end_if_retired(self) -> None:
-        """As `NodeConnection`; likewise all that follows."""
+        """Do nothing. This method and the following ones implement `NodeConnection`."""
 
     def send_on(self, _: object, message: bytes, *, has_more: bool) -> None:
         self.send(message, has_more=has_more)

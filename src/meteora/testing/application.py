@@ -1,6 +1,6 @@
-"""A program with the real asyncio client: it writes long values, takes a lock, and mirrors its keys.
+"""An application on the real asyncio client that writes large values, acquires a lock and mirrors its keys.
 
-The client lives for a whole run, through all restores and recoveries. The revisions and fences that it gets must rise.
+The client lasts for the whole run, across all restores and recoveries. Its revisions and fencing tokens must increase.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from meteora.testing.invariants import Violation
 from meteora.testing.logins import PASSWORD, USER
 
 PREFIX: Final = b"x/"
-"""Other clients read and watch these keys, and change none."""
+"""The application's key prefix. Other clients read and watch these keys, but never write them."""
 
 KEYS: Final = 8
 THINK_SECONDS: Final = 1.5
@@ -26,14 +26,14 @@ THINK_SECONDS: Final = 1.5
 LEASE_SECONDS: Final = 3
 RETRY_SECONDS: Final = 0.5
 MAX_PUTS: Final = 100
-"""Puts in one transaction."""
+"""Maximum number of puts in one transaction."""
 
 
 class Application:
-    """The program. Run its coroutines in `process`."""
+    """The simulated application. Run its coroutines in `process`."""
 
     def __init__(self, apis: Apis) -> None:
-        """Begin to work and to mirror."""
+        """Start the workload and the mirror."""
         self._apis = apis
         self._random = apis.cluster.random
         self._conditions = apis.cluster.conditions
@@ -41,26 +41,26 @@ class Application:
         self.client = SimulatedClient(apis, self.process, username=USER, password=PASSWORD)
         self._numbers = count()
         self._revision = 0
-        """The last revision or fence that the client got."""
+        """The last revision or fencing token that the client received."""
         self._is_stopping = False
         self._mirror: AsyncMirror | None = None
         self._mirroring = run_in(self.process, self._keep_mirror())
         self._working = run_in(self.process, self._work())
 
     async def stop(self) -> None:
-        """Finish the last action. The mirror goes on."""
+        """Stop the workload after its current action. The mirror keeps running."""
         self._is_stopping = True
         await self._working
 
     def find_cluster(self) -> None:
-        """Tell the client of a member if all that it knows were replaced between two of its requests."""
+        """Give the client the current endpoints if none of its known endpoints has a running node."""
         routes = self.client._calls.routes  # noqa: SLF001  an operator would change the endpoints
         running = {each.node_id: each.kv_address for each in self._apis.cluster.running()}
         if set(running.values()).isdisjoint(routes.endpoints):
             routes.learn(next(iter(running.values())), running, 0)
 
     def knows_all(self) -> bool:
-        """Return whether the mirror shows the keys that the log has led to."""
+        """Return whether the mirror matches the reference model."""
         model = self._apis.cluster.keyspace.model
         if self._mirror is None or model is None:
             return False
@@ -99,11 +99,11 @@ class Application:
         self._revision = revision or self._revision
 
     async def delete_all(self) -> None:
-        """Delete all keys of the program in one revision."""
+        """Delete all of the application's keys in one revision."""
         await self.client.delete_prefix(PREFIX)
 
     async def put_until_done(self) -> None:
-        """Repeat a short put until the cluster accepts it."""
+        """Retry a small put until the cluster accepts it."""
         while True:
             with suppress(RequestError):
                 self._note(await self.client.put(PREFIX, b"short"))
@@ -111,7 +111,7 @@ class Application:
             await asyncio.sleep(RETRY_SECONDS)
 
     async def fill_and_free(self) -> None:
-        """Fill the store until it refuses puts. Then remove all of that in one revision, by a delete or a lease."""
+        """Fill the store until it rejects puts, then free it with one delete or one lease revocation."""
         value_bytes = self._conditions.value_bytes
         needed = self._conditions.space_bytes // value_bytes + 1
         async with self.client.lease(ttl_seconds=10) as held:

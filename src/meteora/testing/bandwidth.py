@@ -7,11 +7,11 @@ from typing import Final, Protocol
 from meteora.testing.loop import SimulatedLoop
 
 SLICE_SECONDS: Final = 0.1
-"""Longest time before a new bandwidth applies to a packet in transit."""
+"""Maximum seconds before a bandwidth change applies to a packet in transit."""
 
 
 class Medium(Protocol):
-    """The network below a connection."""
+    """The network that carries a connection."""
 
     loop: SimulatedLoop
     bytes_per_second: int | None
@@ -20,7 +20,7 @@ class Medium(Protocol):
 
 
 class Pipe:
-    """One direction of a connection. Packets pass in order, each in the time that its size needs."""
+    """One direction of a connection, which transmits packets in order at the network's bandwidth."""
 
     def __init__(self, medium: Medium) -> None:
         self._medium = medium
@@ -28,7 +28,7 @@ class Pipe:
         self._is_busy = False
 
     def send(self, size_bytes: int, passed: Callable[[], object]) -> None:
-        """Call `passed`, in no particular process, when a packet of this size has passed."""
+        """Queue a packet, and call `passed` once it is transmitted. The callback may run in any process."""
         self._medium.sent_bytes += size_bytes
         self._packets.append((size_bytes, passed))
         if not self._is_busy:

@@ -12,19 +12,19 @@ THINK_SECONDS: Final = 1.0
 """Mean seconds between two bursts."""
 
 BURST_OPERATIONS: Final = (2, 5)
-"""Operations that begin at the same time, from and to."""
+"""Minimum and maximum number of operations in a burst."""
 
 TIMEOUT_SECONDS: Final = (1.0, 3.0, 6.0)
-"""Seconds for all attempts of an operation: one of these."""
+"""Choices for the timeout of an operation in seconds, including retries."""
 
 _KINDS: Final = (OperationKind.GET, OperationKind.GET, OperationKind.PUT, OperationKind.PUT, OperationKind.DELETE)
 
 
 class BatchingClient:
-    """The program. It records its operations in a history."""
+    """A client that sends bursts of concurrent operations and records them in a history."""
 
     def __init__(self, apis: Apis, number: int, history: History, keys: int) -> None:
-        """Begin to work."""
+        """Start the workload."""
         self.operations = 0
         self._cluster = cluster = apis.cluster
         self._number = number
@@ -49,7 +49,7 @@ class BatchingClient:
                 operation = self._operate(random.choice(_KINDS), b"key%d" % random.randrange(self._keys))
                 tasks.append(asyncio.ensure_future(operation))
             await asyncio.sleep(random.uniform(0, 2 * THINK_SECONDS))
-        # No task group: it would wait while a failed run is closed.
+        # A task group would block the cleanup of a failed run.
         await asyncio.gather(*tasks)
 
     async def _operate(self, kind: OperationKind, key: bytes) -> None:

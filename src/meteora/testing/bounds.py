@@ -1,6 +1,6 @@
-"""Bounds of the keyspace and its watches that a small run would never reach: so low that it does all the time.
+"""Lowered keyspace and watch limits, so that even a small run reaches them constantly.
 
-All nodes of a run have the same, because what they store follows from them.
+All nodes of a run use the same limits, because the stored data depends on them.
 """
 
 from collections.abc import Iterator
@@ -38,12 +38,12 @@ _BOUNDS: Final[tuple[tuple[str, tuple[ModuleType, ...], tuple[int, ...]], ...]] 
     ("LAGGING_RESPONSES", (stream,), (0, 3)),
     ("BACKLOG_BYTES", (stream,), (1_000, 5_000)),
 )
-"""By name: the modules that have it, and what it may be."""
+"""For each limit: its name, the modules that hold it, and the values to choose from."""
 
 
 @contextmanager
 def low_bounds(random: Random) -> Iterator[None]:
-    """Lower all bounds, or none."""
+    """Lower all limits within the block in 70% of the runs, and leave them unchanged in the rest."""
     before = []
     if random.random() < 0.7:
         for name, modules, choices in _BOUNDS:

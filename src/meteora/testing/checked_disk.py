@@ -1,4 +1,4 @@
-"""Log and state machine of a simulated node, which report to the invariants what they do."""
+"""The log writer and state machine of a simulated node, which report to the invariant checker."""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -31,9 +31,9 @@ if TYPE_CHECKING:
 
 
 class CheckedLogWriter(LogWriter):
-    """Reports each write of the log before it is made."""
+    """A log writer that checks the invariants before each write."""
 
-    def __init__(  # noqa: PLR0917  as `LogWriter`
+    def __init__(  # noqa: PLR0917  extends `LogWriter`
         self,
         machine: "Machine",
         cluster: "Cluster",
@@ -48,12 +48,12 @@ class CheckedLogWriter(LogWriter):
         self._cluster = cluster
 
     async def persist(self, entries: Sequence[Entry], state: HardState) -> None:
-        """As `LogWriter`."""
+        """Check the invariants, then persist the entries and the hard state."""
         self._check(entries, state)
         await super().persist(entries, state)
 
     def begin_persist(self, entries: Sequence[Entry], state: HardState, done: Ended) -> bool:
-        """As `LogWriter`."""
+        """Check the invariants, then delegate to `LogWriter.begin_persist`."""
         self._check(entries, state)
         return super().begin_persist(entries, state, done)
 
@@ -62,7 +62,7 @@ class CheckedLogWriter(LogWriter):
         self._cluster.invariants.appended(self._machine, entries, previous_term, state)
 
     async def persist_base(self, base: Base, is_here: bool, state: HardState, state_directory: str | None) -> None:
-        """As `LogWriter`."""
+        """Check the invariants, then persist the log's new base."""
         self._cluster.trace(f"{self._machine.name} cuts its log at {base.index}@{base.term}")
         self._cluster.invariants.cut(self._machine, base, state_directory)
         await super().persist_base(base, is_here, state, state_directory)
@@ -100,7 +100,7 @@ class _SimulatedStateDatabase(StateDatabase):
 
 
 class CheckedStateMachine(StateMachine):
-    """Reports what it has applied, and the state that this led to."""
+    """A state machine that reports applied entries and the resulting state to the invariant checker."""
 
     database: _SimulatedStateDatabase
 
@@ -117,17 +117,17 @@ class CheckedStateMachine(StateMachine):
 
     @property
     def pairs(self) -> dict[bytes, bytes]:
-        """Everything in the database."""
+        """All key-value pairs in the database."""
         return self.database.rocks.pairs
 
     def _commit_batch(self, entries: Sequence[Entry], built: _BuiltBatch) -> list[Applied]:
-        # One call of `apply` may write several batches, and fail between two.
+        # One call of `apply` may write several batches and fail between them.
         results = super()._commit_batch(entries, built)
         self._cluster.applied(self._machine, entries, results)
         return results
 
     def apply_membership(self, entry: Entry, membership: bytes) -> None:
-        """As `StateMachine`."""
+        """Apply a membership change, and report it to the invariant checker."""
         super().apply_membership(entry, membership)
         self._cluster.applied(self._machine, [entry], [])
 
@@ -136,7 +136,7 @@ class CheckedStateMachine(StateMachine):
         self._cluster.invariants.has_state(self._machine, self.applied_index, self.database.rocks.digest)
 
     async def adopt(self, state: State) -> None:
-        """As `StateMachine`."""
+        """Check the invariants, then switch to a snapshot's state."""
         assert isinstance(state.database, SimulatedDatabase)
         self._cluster.installs(self._machine, state, self.applied_index)
         self._cluster.invariants.goes_on_from(self._machine, state.index)

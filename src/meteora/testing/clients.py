@@ -1,11 +1,11 @@
-"""Clients that read and write a few keys, retry as the real client does, and write down what they were told.
+"""Clients that read and write a few keys, retry like the real client, and record their results.
 
-A write that is sent again goes under the same request id, and says so once an attempt has left it in doubt. But some
-clients know nothing of request ids: the outcome of an attempt in doubt stays unknown. The report of an operation
-in the end is what a user would be told: done, certainly not done, or unknown.
+A retried write keeps its request id, and is flagged as a retry after an attempt with an unknown outcome. Anonymous
+clients send no request ids, so they stop after such an attempt. Each operation ends with the outcome that a user would
+see: applied, definitely not applied, or unknown.
 
-A crowd is many clients with one write each. Now and then one of them sleeps before it tries again, until the state
-machines have forgotten it.
+A client with `is_crowd` simulates many short-lived clients with one write each. Occasionally one of them delays a retry
+until the state machines have evicted its session.
 """
 
 import asyncio
@@ -21,35 +21,35 @@ from meteora.testing.loop import Process
 from meteora.testing.network import ConnectionRefused
 
 OPERATION_SECONDS = 6.0
-"""All attempts together."""
+"""Seconds after which an operation is no longer retried."""
 
 ATTEMPT_SECONDS = (0.2, 3.0)
-"""One attempt, from and to."""
+"""Minimum and maximum timeout of one attempt, in seconds."""
 
 SHOWN_BYTES = 40
-"""Of a value in the trace."""
+"""Maximum length of a value in the trace."""
 
 CROWD_USERS = 4
 CROWD_THINK_SECONDS = 1.0
-"""A crowd is slow enough for no client to be forgotten while a message of it is on its way."""
+"""Mean think time of short-lived clients in seconds: long enough that no session is evicted during a request."""
 
 SLEEPER_RATE = 0.1
-"""Part of a crowd that sleeps."""
+"""Probability that a short-lived client retries after its session was evicted."""
 
 Serve = Callable[[Machine], Awaitable[bytes | None]]
 
 VALUE_BYTES = (0, 100, 3_000, 100_000)
-"""Of the long ones among a client's values: one of these. The last would fill a small store for good."""
+"""Choices for the size of a client's large values, in bytes. The last would permanently fill a small store."""
 
 PAUSE_SECONDS = 0.1
-"""Between attempts."""
+"""Maximum seconds between attempts."""
 
 THINK_SECONDS = (0.15, 0.5, 1.5)
-"""Between operations of one user, on average: one of these."""
+"""Choices for the mean seconds between the operations of one user."""
 
 
 class Outcome(Enum):
-    """The known facts about an operation."""
+    """The outcome of an operation as the client sees it."""
 
     DONE = "done"
     NOT_DONE = "not done"
@@ -65,7 +65,7 @@ class _Series:
         self._outstanding: dict[int, None] = {}
 
     def begin(self) -> int:
-        """Draw a sequence, which is outstanding until `end`."""
+        """Allocate a sequence number, which is outstanding until `end`."""
         self._last_sequence += 1
         self._outstanding[self._last_sequence] = None
         return self._last_sequence
@@ -79,13 +79,13 @@ class _Series:
 
 
 class Client:
-    """One client: some users at work at the same time, under one client id. Or a crowd, with an id for each write."""
+    """A client whose concurrent users share one client id. With `is_crowd`, each write has a new id."""
 
     def __init__(self, cluster: Cluster, number: int, history: History, keys: int, *, is_crowd: bool = False) -> None:
         self.number = number
         self.operations = 0
         self.was_expired = False
-        """Whether a node has answered, during the last operation, that no session can tell the outcome."""
+        """Whether a node reported an expired session during the last operation."""
         self._cluster = cluster
         self._random: Random = cluster.random
         self._history = history
@@ -104,14 +104,14 @@ class Client:
         self._users: list[asyncio.Task[None]] = []
 
     def start(self, users: int) -> None:
-        """Begin to work."""
+        """Start `users` concurrent tasks."""
         self._cluster.loop.call_in(self._process, 0.0, self._begin, users)
 
     def _begin(self, users: int) -> None:
         self._users = [asyncio.ensure_future(self._work()) for _ in range(users)]
 
     async def stop(self) -> None:
-        """Let every user finish what it is at."""
+        """Stop all users, and wait for their last operations."""
         self._is_stopping = True
         await asyncio.gather(*self._users)
 
@@ -123,7 +123,7 @@ class Client:
             await self.operate(kind, key, OPERATION_SECONDS)
 
     async def operate(self, kind: OperationKind, key: bytes, seconds: float) -> Outcome:
-        """Do one operation, with retries, and record it."""
+        """Run one operation with retries, and record it in the history."""
         self.operations += 1
         self.was_expired = False
         value = self._new_value() if kind is OperationKind.PUT else None
@@ -141,7 +141,7 @@ class Client:
         return outcome
 
     def _new_value(self) -> bytes:
-        """Unlike any other; some are long."""
+        """Return a unique value, sometimes with padding."""
         name = b"%d.%d." % (self.number, self.operations)
         return name + b"." * self._random.choice([0, 0, self._value_bytes])
 
@@ -170,7 +170,7 @@ class Client:
         try:
             outcome = await self._write_as(series, sequence, operation, seconds)
             if self._is_crowd and not self._has_sleeper and self._random.random() < SLEEPER_RATE:
-                # It has not heard the answer.
+                # Retry as if the response had been lost.
                 await self._sleep()
                 outcome = await self._write_as(
                     series, sequence, operation, seconds, is_in_doubt=outcome is not Outcome.NOT_DONE
@@ -180,9 +180,9 @@ class Client:
             series.end(sequence)
 
     async def _sleep(self) -> None:
-        """Wait until as many other clients have come as the state machines remember."""
+        """Wait until enough new clients have written to evict this client's session."""
         self._has_sleeper = True
-        # A quarter of the others only read.
+        # A quarter of the operations are reads, which create no session.
         last = self.operations + 1.5 * self._cluster.max_sessions
         while self.operations < last and not self._is_stopping:  # noqa: ASYNC110  time is simulated
             await asyncio.sleep(CROWD_THINK_SECONDS)
@@ -210,7 +210,7 @@ class Client:
         return Outcome.UNKNOWN if is_in_doubt else Outcome.NOT_DONE
 
     def _writing(self, command: Command, timeout_seconds: float) -> Serve:
-        """Return the work of the machine that gets the request."""
+        """Return the handler that performs the write on the receiving machine."""
 
         async def write(machine: Machine) -> None:
             if self._is_anonymous:
@@ -228,5 +228,5 @@ def _command(series: _Series, sequence: int, operation: Operation, is_retry: boo
 
 
 def _beginning(value: bytes | None) -> str:
-    """For the trace, which is written for every operation, and mostly read by nobody."""
+    """Abbreviate a value for the trace. This must be cheap, because it also runs when tracing is off."""
     return repr(value and value[:SHOWN_BYTES])[:SHOWN_BYTES]

@@ -1,6 +1,6 @@
-"""Machines that run real nodes on simulated disks, and the cluster that they make.
+"""A simulated cluster and its machines, which run real nodes on simulated disks.
 
-The process of a machine can be killed at any step; its directories stay.
+A machine's process can be killed at any step. Its data directories survive.
 """
 
 import asyncio
@@ -55,40 +55,40 @@ from meteora.testing.node_process import NodeProcess
 from meteora.testing.replay import Replay
 
 UPGRADE_RATE = 0.5
-"""Of the starts of a machine, how many are with the last release, and not with the one that it ran before."""
+"""Probability that a machine upgrades to the current release when it starts."""
 
 CHANGE_SECONDS = 5.0
-"""Seconds for a change of the members."""
+"""Timeout for a membership change, in seconds."""
 
 T = TypeVar("T")
 
 
 class Directory:
-    """A data directory: what makes a machine the member that it is."""
+    """A data directory, which determines a machine's identity as a member."""
 
     def __init__(self, name: str, random: Random, root: Path) -> None:
-        """Its files are in the directory `root`."""
+        """Create an empty data directory with its files in `root`."""
         self.name = name
         self.disk = Disk(random, root)
         self.instance_id = 0
-        """0 until it has an identity."""
+        """The instance id; 0 until the directory has an identity."""
         self.cluster_id = 0
-        """0 until it has founded or joined a cluster."""
+        """The cluster id; 0 until the node has bootstrapped or joined a cluster."""
         self.is_removed = False
         self.is_copy = False
         self.is_of_new_cluster = False
         """Whether its node has `--initial-cluster-state new`."""
         self.auto_replace = False
-        """Whether its node has `--auto-replace`. The option ends once the node has replaced its former self."""
+        """Whether the node has `--auto-replace`. Cleared once the node has replaced its old instance."""
         self.successor: Directory | None = None
-        """The directory that has asked to replace this one. The machine goes on with it once this one is removed."""
+        """The directory that requested to replace this one. The machine switches to it after this one's removal."""
 
 
 class Machine:
-    """One node's machine: a directory, and mostly a process that runs on it."""
+    """A node's machine: a data directory and, while the machine is up, a process."""
 
     def __init__(self, cluster: "Cluster", node_id: int, neighbour: "Machine | None" = None) -> None:
-        """With a `neighbour`, this stands for other ports on that machine."""
+        """Create a stopped machine. With `neighbour`, it represents a second set of ports on that host."""
         self.node_id = node_id
         self.neighbour = neighbour
         self.raft_address = f"n{node_id}:{7002 if neighbour else 7001}"
@@ -97,21 +97,21 @@ class Machine:
         self.moves = 0
         self.directory = self._new_directory()
         self.disks = [self.disk]
-        """All disks that it has had: their acknowledgements may still be on their way."""
+        """All disks that the machine has used. Acknowledgements from an old disk may still be in flight."""
         self.process: Process | None = None
         self._is_told_to_stop = False
         self.node: Node | None = None
         self.newcomer: Newcomer | None = None
-        """The service of its Raft port while its node is in no cluster, and asks the others whether they are."""
+        """The service on the Raft port while the node has no cluster and is discovering its peers."""
         self._membership: Membership
         self.log: Log
         self._core: Raft
         self._looked_at: tuple[object, ...] = ()
-        """The values of the core that were last checked."""
+        """The Raft state at the last invariant check."""
         self.state_machine: CheckedStateMachine
         self._stop: asyncio.Future[None]
         self.stall_until = 0.0
-        """True time until when the state machine's database takes no writes."""
+        """The true time until which the state machine's database stalls writes."""
         self.flush_bytes = cluster.random.choice([2_000, 20_000, 200_000])
         self.cache_bytes = cluster.random.choice([0, 2_000, 1 << 20])
         self.segment_bytes = cluster.random.choice([3, 20, 300]) * BLOCK_BYTES
@@ -119,14 +119,14 @@ class Machine:
         self.chunk_bytes = cluster.random.choice([100, 2_000, 1 << 18])
         self._limits = self._draw_limits()
         self.peers_to_ask: Sequence[str] = ()
-        """The addresses in the flags of its last start."""
+        """The peer addresses that the node was last started with."""
         self.is_told_nothing = False
-        """Whether its node is started without the addresses of others (-p)."""
+        """Whether the node starts without peer addresses (`-p` or `--initial-cluster`)."""
         self.release = cluster.first_release
-        """The release that it runs."""
+        """The release that the machine runs."""
 
     def _draw_limits(self) -> Settings:
-        """Some of them so low that what they bound happens all the time."""
+        """Choose random Raft limits. Some are so low that the node reaches them constantly."""
         choose, timing = self._cluster.random.choice, NodeConfig().timing
         return Settings(
             election_ticks=timing.election_ticks,
@@ -147,36 +147,36 @@ class Machine:
         self._cluster.disks[name] = directory.disk
         return directory
 
-    # As meteora.testing.invariants.Member
+    # Implementation of meteora.testing.invariants.Member
 
     @property
     def name(self) -> str:
-        """Of the directory."""
+        """The name of the current data directory."""
         return self.directory.name
 
     @property
     def disk(self) -> Disk:
-        """Of the directory."""
+        """The disk of the current data directory."""
         return self.directory.disk
 
     @property
     def term(self) -> int:
-        """Of the core."""
+        """The current Raft term."""
         return self._core.term
 
     @property
     def is_leader(self) -> bool:
-        """Whether its core leads."""
+        """Whether the node is running and considers itself the leader."""
         return self.node is not None and isinstance(self._core.role, Leader)
 
     @property
     def configuration(self) -> Configuration:
-        """Of the core."""
+        """The current Raft configuration."""
         return self._core.configuration
 
     @property
     def is_stranger(self) -> bool:
-        """Whether the core has yet to learn of its admission, and so casts no vote."""
+        """Whether the Raft core is still unaware of its admission, and therefore does not vote."""
         return self._core.is_stranger
 
     def holders(self, index: int, term: int) -> list[int]:
@@ -185,7 +185,7 @@ class Machine:
         return [each.node_id for each in machines if any(disk.holds(index, term) for disk in each.disks)]
 
     def _look(self) -> None:
-        """After every step. Most change nothing that an invariant is about."""
+        """Check the invariants after a step, if the term, role, commit index or applied index has changed."""
         core = self._core
         state = (core.term, core.role, core.log.committed, core.log.applied)
         if state != self._looked_at:
@@ -193,24 +193,24 @@ class Machine:
             self._cluster.invariants.look_at(self)
         self._cluster.invariants.raise_violation()
 
-    # For the end of a run
+    # Final checks
 
     @property
     def state(self) -> dict[bytes, bytes]:
-        """Everything in the state machine's database."""
+        """All key-value pairs in the state machine's database."""
         return self.state_machine.pairs
 
     def describe(self) -> str:
-        """Where it stands, for people."""
+        """Return a human-readable status."""
         if self.process is None:
             return "removed" if self.directory.is_removed else "down"
         return repr(self._core) + f" {configuration_text(self._core.configuration)}" if self.node else "starting"
 
-    # From outside
+    # External control
 
     @property
     def cluster(self) -> "Cluster":
-        """The history that the machine is part of."""
+        """The cluster that the machine belongs to."""
         return self._cluster
 
     @property
@@ -220,30 +220,30 @@ class Machine:
 
     @property
     def is_newcomer(self) -> bool:
-        """Whether its node has to join, or to found a cluster."""
+        """Whether the node must still join or bootstrap a cluster."""
         return not self.directory.cluster_id or self.directory.is_removed or self.directory.auto_replace
 
     @property
     def is_stopping(self) -> bool:
-        """Whether its process was told to stop, and has not ended."""
+        """Whether a graceful shutdown is in progress."""
         return self.is_up and self._is_told_to_stop
 
     @property
     def is_recorded(self) -> bool:
-        """Whether its node runs, and has its directory and its address in its record of the members."""
+        """Whether the node is running, and its own member list has its current instance id and address."""
         known = None if self.node is None else self.node.members.by_id.get(self.node_id)
         own = self.directory.instance_id, self.raft_address
         return known is not None and (known.instance_id, known.raft_address) == own
 
     def connected_peers(self) -> set[int]:
-        """Return the peers that take its node's messages."""
+        """Return the ids of the peers to which the node has an open stream."""
         transport = self._cluster.network.endpoints.get(self.raft_address)
         if self.node is None or not isinstance(transport, SimulatedTransport):
             return set()
         return self.node.peer_addresses.keys() - set(transport.disconnected())
 
     def start(self, *, joins: bool = True) -> None:
-        """Switch on: a new process. If it is no member yet, it joins the others, or founds a cluster."""
+        """Start a new process. A node that is not a member joins or bootstraps a cluster."""
         cluster = self._cluster
         assert self.process is None
         if self.directory.is_removed and self.directory.successor is not None:
@@ -251,10 +251,10 @@ class Machine:
         if self.directory.is_removed:
             self.directory.is_of_new_cluster = False
             identity = read_identity(self.disk.root)
-            # The node itself sets aside a state that it knows to be removed.
+            # A node that knows of its removal moves its old state aside itself.
             if identity is None or not identity.removed:
                 self.replace_disk()
-        # A node that joins with an older release than the others may be refused for good, and that is no fault.
+        # A cluster may legitimately reject a joining node that runs an older release, so upgrade that node.
         is_newcomer = joins and self.is_newcomer
         has_new = any(machine.release == OWN_RELEASE for machine in cluster.machines.values())
         if cluster.upgrades.random() < cluster.upgrade_rate or (is_newcomer and has_new):
@@ -270,7 +270,7 @@ class Machine:
         self.start()
 
     def identify(self, identity: Identity) -> None:
-        """Note the durable identity of its directory, and check that there is one cluster."""
+        """Record the directory's durable identity, and check that only one cluster exists."""
         cluster, directory = self._cluster, self.directory
         if directory.cluster_id not in (0, identity.cluster_id):
             cluster.invariants.fail("a member keeps its identity", f"{self.name} has {identity}")
@@ -281,7 +281,7 @@ class Machine:
         directory.auto_replace &= not identity.cluster_id
 
     def upgrade(self) -> None:
-        """Run this release from now on."""
+        """Upgrade to the current release, and restart the process if it was running."""
         was_up = self.is_up
         self.kill()
         self.release = OWN_RELEASE
@@ -289,9 +289,9 @@ class Machine:
             self.start()
 
     def move(self, address: str = "") -> None:
-        """Give a machine that is down another address; a new one, if none is named.
+        """Move a stopped machine to `address`, or by default to an unused address.
 
-        Its node says so at the next start, and others look for it.
+        The node announces the address at its next start, and its peers must rediscover it.
         """
         assert not self.is_up
         self.moves += not address
@@ -299,30 +299,30 @@ class Machine:
         self._cluster.trace(f"{self.name} moves to {self.raft_address}")
 
     def kill(self) -> None:
-        """As kill -9, or a power loss."""
+        """Kill the process, as SIGKILL or a power loss would."""
         if self.process is not None:
             self._cluster.trace(f"{self.name} is killed")
             self._gone()
 
     def lose(self) -> None:
-        """Its disk is lost for good. If it is ever started again, it has an empty one."""
+        """Kill the process, and mark its directory as permanently lost. A later start creates a new instance."""
         self.kill()
         self.directory.is_removed, self.directory.successor = True, None
 
     def replace_disk(self, *, auto_replace: bool = False) -> None:
-        """Give the machine an empty disk. The argument is as in `Directory`."""
+        """Give the machine an empty disk, and set `Directory.auto_replace` on it."""
         self.use(self._new_directory())
         self.directory.auto_replace = auto_replace
 
     def use(self, directory: Directory, successor: Directory | None = None) -> None:
-        """Give a machine that is down a directory that no other machine uses."""
+        """Attach a directory to this stopped machine. No other machine may be using the directory."""
         self.directory = directory
         directory.successor = successor or directory.successor
         self.disk.power_lost = self.kill
         self.disks.append(self.disk)
 
     def copy_directory(self) -> Directory:
-        """Return a copy of its directory at this instant."""
+        """Return a point-in-time copy of the data directory."""
         copy = self._new_directory()
         copy.disk.copy_from(self.disk)
         copy.instance_id, copy.cluster_id, copy.is_copy = self.directory.instance_id, self.directory.cluster_id, True
@@ -337,18 +337,18 @@ class Machine:
         self.crash_disk()
 
     def crash_disk(self) -> None:
-        """Lose some of the data that are not durable, and check the log."""
+        """Simulate a crash on the disk, which may lose unsynced data, and check the log."""
         self.disk.crash()
         if self.disk.damage:
             self._cluster.invariants.fail("a log survives a loss of power", f"{self.name}: {self.disk.damage}")
 
     def stop(self) -> None:
-        """As SIGTERM."""
+        """Request a graceful shutdown, as SIGTERM would."""
         if self.process is not None and self.node is not None and not self._stop.done():
             self._is_told_to_stop = True
             self._cluster.loop.call_in(self.process, 0.0, _settle, self._stop, self._stop.set_result, None)
 
-    # In the process
+    # Methods that run in the machine's process
 
     def _ended(self, task: "asyncio.Task[None]") -> None:
         error = task.exception()
@@ -356,18 +356,18 @@ class Machine:
             raise error
         why = f": {self._cluster.error_text(error)}" if error else ""
         self._cluster.trace(f"{self.name} has ended{why}")
-        # A node that was refused is started anew with an empty directory, if at all.
+        # A node whose join was rejected can only restart with an empty directory.
         self.directory.is_removed |= isinstance(error, JoinRefused)
         self._gone()
         if self.directory.is_removed and self.directory.successor is not None:
             self.start()
 
     def show(self, member: LocalMember) -> "asyncio.Future[None]":
-        """Have a node checked and used from now on. Return the future that is done once the node is told to stop."""
+        """Expose a started node to clients and invariant checks. Return the future that signals shutdown."""
         assert self.process is not None
         node, self._membership = member.node, member.cluster
         self._stop = asyncio.get_running_loop().create_future()
-        self._core = node._raw._raft  # noqa: SLF001  what is checked is what nobody else may see
+        self._core = node._raw._raft  # noqa: SLF001  the invariants inspect private state
         self._core.settings = self._limits
         self.log = self._core.log
         self.node = node
@@ -377,48 +377,48 @@ class Machine:
         return self._stop
 
     def stall_seconds(self) -> float:
-        """For which the state machine's database takes no writes."""
-        # A node that starts waits for its database on no simulated time.
+        """Return the database's write delay: infinite during a write stall, otherwise 0."""
+        # Never stall during startup, when the node waits for its database without advancing simulated time.
         return inf if self.node is not None and self.stall_until > self._cluster.loop.now else 0.0
 
     # Services
 
     def membership(self) -> Membership:
-        """Return what answers for the members. Raises `NotApplied` while the node is starting."""
+        """Return the membership service. Raises `NotApplied` while the node is starting."""
         self._serving()
         return self._membership
 
     async def admit(self, request: peer_pb2.JoinReq) -> None:
-        """PeerService.Join."""
+        """Handle `PeerService.Join`."""
         deadline = asyncio.get_running_loop().time() + CHANGE_SECONDS
         await self.membership().join(request, OwnCall(deadline, was_forwarded=True))
 
     async def change_membership(
         self, request: raft_pb2.ConfChange, timeout_seconds: float = CHANGE_SECONDS
     ) -> common_pb2.State:
-        """RaftService.ChangeConfig."""
+        """Handle `RaftService.ChangeConfig`."""
         deadline = asyncio.get_running_loop().time() + timeout_seconds
         return await self.membership().change(request, OwnCall(deadline, was_forwarded=True))
 
     async def change_roles(self, change: ConfChange) -> None:
-        """Make several changes at once, which no service offers. Do nothing if one of the members was removed."""
+        """Change several roles at once, which no API offers. Do nothing if one of the members was removed."""
         node, deadline = self._serving(), asyncio.get_running_loop().time() + CHANGE_SECONDS
         await node.membership_changes.wait_for_others(deadline)
         if all(each.node_id in node.members.by_id for each in change.changes):
             await node.membership_changes.make(change, deadline)
 
     async def write_anonymously(self, kind: CommandKind, key: bytes, value: bytes, timeout_seconds: float) -> None:
-        """KvService.Put and Delete, of a client that sends no request id."""
+        """Handle `KvService.Put` or `Delete` without a request id."""
         deadline = asyncio.get_running_loop().time() + timeout_seconds
         node = self._serving()
         await (node.put(key, value, deadline) if kind is CommandKind.PUT else node.delete(key, deadline))
 
     async def write(self, command: Command, timeout_seconds: float) -> None:
-        """KvService.Put and Delete."""
+        """Handle `KvService.Put` or `Delete` with a request id."""
         await self._serving().write(command, asyncio.get_running_loop().time() + timeout_seconds)
 
     async def get(self, key: bytes, timeout_seconds: float) -> bytes | None:
-        """KvService.Get."""
+        """Handle `KvService.Get`, and check that the read is not stale."""
         node, committed_index = self._serving(), self._cluster.invariants.committed_index
         value = await node.get(key, asyncio.get_running_loop().time() + timeout_seconds)
         if node is self.node:
@@ -426,13 +426,13 @@ class Machine:
         return value
 
     async def hand_over(self) -> None:
-        """Lets another node lead, if this one does."""
+        """Transfer leadership, if this node is the leader."""
         await self._serving().leadership.hand_over(2.0)
 
     def campaign(self) -> None:
-        """Have its node campaign, if it may, as if its time had come."""
+        """Make the node campaign, if it is eligible, as if its election timeout had elapsed."""
         if self.node is not None and self.process is not None and not self.is_leader:
-            raw, wake = self.node._raw, self.node._lifecycle.wake  # noqa: SLF001  nobody else may decide that
+            raw, wake = self.node._raw, self.node._lifecycle.wake  # noqa: SLF001  no public API forces an election
             self._cluster.loop.call_in(self.process, 0.0, raw.campaign)
             self._cluster.loop.call_in(self.process, 0.0, wake)
 
@@ -443,15 +443,15 @@ class Machine:
 
 
 class Cluster:
-    """All machines, and what they share: time, chance, the network, and the eyes of the observer."""
+    """The machines and their shared event loop, random generator, network and invariant checker."""
 
     def __init__(self, loop: SimulatedLoop, random: Random, write_trace: Callable[[str], None] | None) -> None:
         self.loop = loop
         self.random = random
         self.upgrades = Random(repr(random.getstate()))
-        """Which machine runs which release. Apart, so that it changes nothing else of a run."""
+        """The random generator for releases. It is separate, so that it does not disturb other random choices."""
         self.first_release = OWN_RELEASE
-        """The release of new machines. All come to run this one."""
+        """The initial release of new machines. Upgrades lead to `OWN_RELEASE`."""
         self.upgrade_rate = UPGRADE_RATE
         self.faults: Counter[str] = Counter()
         self.invariants = Invariants()
@@ -460,32 +460,32 @@ class Cluster:
         self.network.on_delivery = self._delivered
         self.machines: dict[int, Machine] = {}
         self.cluster_id = 0
-        """0 until a node has founded it."""
+        """The cluster id; 0 until a node has bootstrapped the cluster."""
         self.clock_skew = 0.0
-        """How much faster or slower than true time clocks may run."""
+        """Maximum deviation of a new process's clock rate from true time, as a fraction."""
         self.timeout_likeness = 1
-        """The larger, the more alike the election timeouts are, and the more elections are split."""
+        """Divisor of the election timeout jitter. Larger values cause more split votes."""
         self.lease_reads = False
-        """Of all nodes. Clocks that are skewed by up to a tenth must do for them."""
+        """Whether all nodes use lease reads, which must tolerate a clock rate error of up to 10%."""
         self.max_sessions = MAX_SESSIONS
-        """Clients of which the state machines remember what they have written."""
+        """Maximum number of client sessions in each state machine."""
         self.snapshot_catchup_entries = 5_000
-        """As `NodeSettings` has it."""
+        """The value of `NodeSettings.snapshot_catchup_entries` for all nodes."""
         self.histories = [self]
-        """All clusters of the run, in the order in which they began."""
+        """All clusters of the run, in creation order."""
         self.rival: Cluster | None = None
-        """The cluster that a member has founded after it lost its disk."""
+        """The second cluster that a member bootstrapped after losing its disk, if any."""
         self.conditions = Conditions()
         self.installed_snapshots = 0
         self.disks: dict[str, Disk] = {}
         """All disks of the run, by the name of their directory."""
         self.files = Path(tempfile.mkdtemp(prefix="meteora-simulation-", dir=_fastest_directory())).resolve()
-        """Where the files are that the real code writes and reads; they go with this object."""
+        """The temporary directory for real files. It is deleted when this object is collected."""
         weakref.finalize(self, shutil.rmtree, self.files, ignore_errors=True)
         self._write_trace = write_trace
 
     def add_machine(self) -> Machine:
-        """A machine with the next free id."""
+        """Add a machine with the next free node id, and return it."""
         machine = Machine(self, max(self.machines, default=0) + 1)
         self.machines[machine.node_id] = machine
         return machine
@@ -505,26 +505,26 @@ class Cluster:
         return other
 
     def forget(self) -> None:
-        """Let go of all machines: the run is over."""
+        """Drop the references to all machines and disks at the end of a run."""
         for each in self.histories:
             each.machines.clear()
         self.disks.clear()
         self.network.endpoints.clear()
 
     def new_clock_rate(self) -> float:
-        """Of a process."""
+        """Return a random clock rate within `clock_skew` of 1."""
         return 1 + self.random.uniform(-self.clock_skew, self.clock_skew)
 
     def addresses(self) -> list[str]:
-        """The Raft addresses of all machines."""
+        """Return the Raft addresses of all machines."""
         return [machine.raft_address for machine in self.machines.values()]
 
     def running(self) -> list[Machine]:
-        """The machines whose node takes part."""
+        """Return the machines that have a running node."""
         return [machine for machine in self.machines.values() if machine.node is not None]
 
     def leader(self) -> Machine | None:
-        """The machine that leads the highest term, as far as it knows."""
+        """Return the machine with the highest term among those that consider themselves the leader."""
         return max((each for each in self.running() if each.is_leader), key=lambda each: each.term, default=None)
 
     # Calls between processes
@@ -537,9 +537,10 @@ class Cluster:
         serve: Callable[[Machine], Awaitable[T]],
         timeout_seconds: float,
     ) -> T:
-        """Have a machine do something, over the network.
+        """Run `serve` on the machine at `address` as a remote call, and return its result.
 
-        Raises what that raises, `ConnectionRefused` if nothing was sent, `TimeoutError` if no answer came.
+        Raises any `RequestError` from `serve`, `ConnectionRefused` if no node is listening, or `TimeoutError` if no
+        response arrives.
         """
         answer: asyncio.Future[T] = self.loop.create_future()
 
@@ -577,33 +578,33 @@ class Cluster:
     # Observation
 
     def describe(self) -> str:
-        """Return the state of all machines, for people."""
+        """Return a human-readable status of all machines."""
         return "; ".join(f"{each.name} {each.describe()}" for each in self.machines.values())
 
     def trace(self, text: str) -> None:
-        """Note an event."""
+        """Write an event to the trace, if tracing is enabled."""
         if self._write_trace is not None:
             self._write_trace(f"{self.loop.now:.6f} {text}")
 
     def applied(self, machine: Machine, entries: Sequence[Entry], results: Sequence[Applied]) -> None:
-        """A machine's state machine has applied entries."""
+        """Check the entries that a machine has applied, and update the reference model."""
         if self._write_trace is not None:
             self.trace(f"{machine.name} applies {' '.join(map(entry_text, entries))}")
         self.invariants.applied(machine, entries, results)
         self.keyspace.follow(entries, results)
 
     def installs(self, machine: Machine, state: State, applied_index: int) -> None:
-        """A machine goes on with the state of a snapshot, in the place of one that was at `applied_index`."""
+        """Count and check a snapshot that a machine installs over its state at `applied_index`."""
         self.trace(f"{machine.name} installs a snapshot at {state.index}@{state.term} over {applied_index}")
         self.installed_snapshots += 1
         self.invariants.installs(machine, state.index, state.term, applied_index)
 
     def error_text(self, error: BaseException) -> str:
-        """Without what differs from run to run."""
+        """Format an error without the temporary directory, whose name differs between runs."""
         return repr(error).replace(f"{self.files}/", "")
 
     def node_failed(self, machine: Machine, error: BaseException) -> None:
-        """A node could not go on. Only its disk, an old copy, or the call of another cluster may be the reason."""
+        """Check why a node failed: only a disk error, a stale copy or another cluster's claim is allowed."""
         self.trace(f"{machine.name} has failed: {self.error_text(error)}")
         if isinstance(error, StorageError):
             self.faults["node stopped by its disk"] += 1
@@ -626,7 +627,7 @@ class Cluster:
 
 
 def _fastest_directory() -> str | None:
-    """Return a directory in memory; None if there is none. The model decides what a crash leaves."""
+    """Return an in-memory directory, or None. Real durability is irrelevant, because crashes are simulated."""
     return "/dev/shm" if Path("/dev/shm").is_dir() else None
 
 

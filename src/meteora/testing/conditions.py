@@ -1,15 +1,15 @@
-"""The settings and the disasters of a run, drawn from its seed: many bugs show only where two features meet.
+"""The settings and disasters of a run, chosen from its seed, because many bugs need a combination of features.
 
-Each condition has its checks:
+Each condition has its own checks:
 
-- Auth: a used token works on every node, and an unused one ends. A user who may only read, or only write, is denied the
-  rest. A new member answers no read without a login.
-- A quota or a small disk: a full store refuses puts, and has space soon after a delete or the end of a lease.
-- A short history: watches miss nothing silently, and the mirror catches up.
-- `restore` or `recover`, which may crash: the keys are those of the backup or the log, revisions and fences rise, and
-  the application follows.
-- A voter loses its disk and founds a cluster: it stops when the others call it, and stays down. The application writes
-  nothing to it.
+- Auth: a token in use works on every node, and an unused token expires. Read-only and write-only users are denied other
+  access. A new member serves no unauthenticated read.
+- A quota or a small disk: a full store rejects puts, and frees space soon after a delete or a lease revocation.
+- A short history: watches never skip events silently, and the mirror catches up.
+- `restore` or `recover`, which may crash: the keys match the backup or the log, revisions and fencing tokens increase,
+  and the application switches to the new cluster.
+- A voter loses its disk and bootstraps a second cluster: it stops when its former peers connect, and stays down. The
+  application writes nothing to it.
 """
 
 from dataclasses import dataclass
@@ -27,7 +27,7 @@ class Disaster(Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Conditions:
-    """The conditions of a run with clients of etcd's API. The defaults are those of a good day."""
+    """The conditions of a run with etcd API clients. The defaults mean no auth, space limit or disaster."""
 
     token_seconds: float = 0.0
     """Seconds that a token is valid; 0: auth stays disabled."""
@@ -41,7 +41,7 @@ class Conditions:
     """Length of the application's values."""
     disasters: tuple[Disaster, ...] = ()
     founds_anew: bool = False
-    """Whether a voter loses its disk at the end, and starts with the command of a first node."""
+    """Whether a voter loses its disk at the end of the run and bootstraps a second cluster."""
 
     @property
     def space_bytes(self) -> int:
@@ -50,7 +50,7 @@ class Conditions:
 
     @classmethod
     def draw(cls, random: Random) -> Self:
-        """Draw each condition apart from the others, so that all combinations occur."""
+        """Choose the conditions independently, so that all combinations occur."""
         space_bytes = random.choice([150_000, 400_000])
         quota_bytes, disk_bytes = random.choice([(0, 0), (0, 0), (0, 0), *2 * [(space_bytes, 0)], (0, space_bytes)])
         return cls(

@@ -1,8 +1,8 @@
-"""The log and the database of a simulated node, and the tables of its snapshots, on a `Disk`.
+"""The log, database and snapshot tables of a simulated node, stored on a `Disk`.
 
-The raft log is the real one, on files that are models (`meteora.testing.log_files`). The state machine's database is a
-model with the interface of `Rocks`. So is a table; what makes snapshots of tables, carries and installs them is the
-real code, on real files.
+The real Raft log runs on simulated files (`meteora.testing.log_files`). The state machine's database is a model with
+the interface of `Rocks`, and tables are models too. The real code creates, transfers and installs snapshots, using real
+files.
 """
 
 import struct
@@ -35,38 +35,38 @@ _CHECKSUM: Final = struct.Struct(">I")
 
 
 class SimulatedSegments(Segments):
-    """The real segments, which tell a `Disk` what is in each write."""
+    """The real log segments, extended to report each write to a `Disk`."""
 
     def __init__(self, disk: Disk, opening: int, segment_bytes: int) -> None:
         super().__init__(disk.log_files, opening, segment_bytes)
         self._disk = disk
 
     def write(self, state: LogState, entries: Sequence[Entry], write: Write | None = None) -> int:
-        """As `Segments`."""
+        """Write to the log, and record a successful write as unsynced."""
         needed_bytes = super().write(state, entries, write)
         if not needed_bytes:
             self._disk.unsynced.append(LogWrite(tuple(entries), state))
         return needed_bytes
 
     def read(self, low: int, high: int) -> Iterator[tuple[int, bytes]]:
-        """As `Segments`."""
+        """Yield encoded entries with their indexes. The disk may inject corruption."""
         for index, encoded in super().read(low, high):
             yield index, self._disk.read_entry(encoded)
 
 
 class SimulatedWatermark(Watermark):
-    """A mark that a process finds as the last one has left it, and a loss of power makes older."""
+    """A watermark that survives a process crash, but may move back after a power loss."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self.number = disk.watermark
 
     def advance(self, number: int) -> None:
-        """As `Watermark`."""
+        """Set the watermark on the simulated disk."""
         self.number = self._disk.watermark = number
 
     def close(self) -> None:
-        """As `Watermark`."""
+        """Do nothing: no file is open."""
 
 
 def open_simulated_log(
@@ -99,15 +99,15 @@ class SimulatedBatch(WriteBatch):
         self.delete = lambda key: self.changes.append((key, None))
         self.delete_range = lambda lower, upper: self.ranges.append((lower, upper))
         self.ranges: list[tuple[bytes, bytes]] = []
-        """To be removed, and put again by no change of the same batch."""
+        """The key ranges to delete. The same batch must not put keys in them."""
 
     def size_bytes(self) -> int:
-        """About as long as the real one."""
+        """Return the approximate size of the equivalent real batch."""
         return sum(len(key) + len(value or b"") + 4 for key, value in self.changes)
 
 
 class SimulatedScan(Scan):
-    """Pairs of a `SimulatedDatabase` as they were when the scan was made."""
+    """A scan over the pairs that a `SimulatedDatabase` held when the scan was created."""
 
     __slots__ = ("_left",)
 
@@ -119,12 +119,12 @@ class SimulatedScan(Scan):
         return next(self._left)
 
     def close(self) -> None:
-        """As `Scan`."""
+        """Close the scan, so that further iteration fails."""
         self._left = None
 
 
 class SimulatedView(View):
-    """A `SimulatedDatabase` as it was when the view was made."""
+    """A point-in-time view of a `SimulatedDatabase`."""
 
     __slots__ = ("_pairs",)
 
@@ -132,32 +132,32 @@ class SimulatedView(View):
         self._pairs = pairs
 
     def get(self, key: bytes) -> bytes | None:
-        """As `View`."""
+        """Return the value of a key, or None."""
         return self._pairs.get(key)
 
     def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:
-        """As `View`."""
+        """Return the value of each key, with None for missing keys."""
         return [self._pairs.get(key) for key in keys]
 
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Scan:
-        """As `View`."""
+        """Return a scan over the range [lower, upper)."""
         pairs = sorted((pair for pair in self._pairs.items() if lower <= pair[0] < upper), reverse=backwards)
         return SimulatedScan(pairs)
 
     def page(self, lower: bytes, upper: bytes, count: int) -> list[tuple[bytes, bytes]]:
-        """As `View`."""
+        """Return the first `count` pairs in [lower, upper)."""
         return list(self.scan(lower, upper))[:count]
 
     def count(self, lower: bytes, upper: bytes, step: Callable[[], None] = lambda: None) -> int:  # noqa: ARG002
-        """As `View`."""
+        """Return the number of keys in [lower, upper)."""
         return sum(lower <= key < upper for key in self._pairs)
 
     def close(self) -> None:
-        """As `View`."""
+        """Do nothing: the view holds no resources."""
 
 
 class SimulatedDatabase(Rocks):
-    """A database of the state machine."""
+    """An in-memory model of the state machine's RocksDB database."""
 
     def __init__(self, disk: Disk, path: Path, write_delay_seconds: Callable[[], float]) -> None:
         self._disk = disk
@@ -167,16 +167,16 @@ class SimulatedDatabase(Rocks):
         self.lost_seconds = 0.0
         self.pairs = dict(self._files.pairs)
         self.digest = 0
-        """Of all pairs: equal ones have the same, within one run of Python."""
+        """A hash of all pairs. Digests are comparable only within one Python process."""
         for pair in self.pairs.items():
             self.digest ^= hash(pair)
 
     def get(self, key: bytes) -> bytes | None:
-        """As `Rocks`."""
+        """Return the value of a key, or None."""
         return self.pairs.get(key)
 
     def get_many(self, keys: Sequence[bytes]) -> list[bytes | None]:
-        """As `Rocks`."""
+        """Return the value of each key, or raise an injected `Corruption`."""
         self._ensure_open()
         if self._disk.corrupts_next_get:
             self._disk.corrupts_next_get = False
@@ -184,7 +184,7 @@ class SimulatedDatabase(Rocks):
         return [self.pairs.get(key) for key in keys]
 
     def write(self, batch: WriteBatch) -> None:
-        """As `Rocks`."""
+        """Apply a batch. A crash may lose it until the next flush."""
         self._ensure_open()
         assert isinstance(batch, SimulatedBatch)
         removed = {key for lower, upper in batch.ranges for key in self.pairs if lower <= key < upper}
@@ -201,12 +201,12 @@ class SimulatedDatabase(Rocks):
                 self.digest ^= hash((key, value))
 
     def flush(self) -> None:
-        """As `Rocks`."""
+        """Make all written batches durable."""
         self._ensure_open()
         self._disk.flush(self._files)
 
     def ingest(self, table: Path) -> None:
-        """As `Rocks`."""
+        """Add a table's pairs durably, and delete its file."""
         self._ensure_open()
         self._disk.write_file()
         changes: list[PairOrKey] = []
@@ -221,56 +221,56 @@ class SimulatedDatabase(Rocks):
         self._disk.step()
 
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False, fills_cache: bool = True) -> Scan:  # noqa: ARG002
-        """As `Rocks`."""
+        """Return a point-in-time scan over the range [lower, upper)."""
         self._ensure_open()
         pairs = sorted(pair for pair in self.pairs.items() if lower <= pair[0] < upper)
         return SimulatedScan(pairs[::-1] if backwards else pairs)
 
     def few(self, lower: bytes, upper: bytes, limit: int) -> list[tuple[bytes, bytes]] | None:
-        """As `Rocks`."""
+        """Return the pairs in [lower, upper), or None if there are more than `limit`."""
         pairs = sorted(pair for pair in self.pairs.items() if lower <= pair[0] < upper)
         return pairs if len(pairs) <= limit else None
 
     def view(self, *, fills_cache: bool = True) -> View:  # noqa: ARG002
-        """As `Rocks`."""
+        """Return a point-in-time view."""
         self._ensure_open()
         return SimulatedView(dict(self.pairs))
 
     def stored_bytes(self) -> int:
-        """As `Rocks`: only a flush and then a merge free the space of a pair."""
+        """Return the bytes in use. A deleted pair counts until a flush and a subsequent compaction."""
         pairs = chain(self._files.pairs.items(), *self._files.unflushed)
         return self._files.dead_bytes + sum(len(key) + len(value or b"") for key, value in pairs)
 
     def estimated_pairs(self) -> int:
-        """As `Rocks`, but exact."""
+        """Return the exact number of pairs."""
         return len(self.pairs)
 
     def property_value(self, name: str) -> int | None:  # noqa: ARG002
-        """As `Rocks`: the model has none."""
+        """Return None: the model has no RocksDB properties."""
         return None
 
     def tables(self) -> list[Table]:
-        """As `Rocks`: one for all pairs."""
+        """Return a single table that covers all pairs."""
         return [Table(1, self.stored_bytes(), b"", END, deletions=min(self._files.dead_bytes, 1))]
 
     def merge(self, lower: bytes, upper: bytes) -> None:  # noqa: ARG002  there is one table
-        """As `Rocks`, which also merges by itself. The model never does."""
+        """Compact the whole database. Unlike RocksDB, the model never compacts automatically."""
         self._ensure_open()
         self._disk.step(of_snapshot=False)
         self._files.dead_bytes = 0
 
     def suspend_merges(self) -> None:
-        """Do nothing, because the model never merges by itself."""
+        """Do nothing, because the model never compacts automatically."""
 
     def resume_merges(self) -> None:
         """Do nothing."""
 
-    def write_delay_seconds(self, size_bytes: int) -> float:  # noqa: ARG002  the model doesn't care
-        """As `Rocks`."""
+    def write_delay_seconds(self, size_bytes: int) -> float:  # noqa: ARG002  the model ignores the size
+        """Return the injected write delay."""
         return self._delay_seconds()
 
     def close(self) -> None:
-        """As `Rocks`: flushes everything."""
+        """Flush and close the database."""
         if self._is_open:
             self.flush()
             self._is_open = False
@@ -281,26 +281,26 @@ class SimulatedDatabase(Rocks):
 
 
 class SimulatedTable(TableWriter):
-    """A table, with a checksum over all of it."""
+    """A writer for a simplified table format with a single checksum."""
 
     def __init__(self, disk: Disk, max_bytes: int) -> None:
-        """It says that it is full once it has `max_bytes`, so that small states have several."""
+        """Create a table that counts as full at `max_bytes`, so that even a small state needs several tables."""
         self._disk = disk
         self._max_bytes = max_bytes
         self._pieces: list[bytes] = []
         self._size_bytes = 0
 
     def put(self, key: bytes, value: bytes) -> None:
-        """As `TableWriter`."""
+        """Append a pair."""
         self._pieces += (_LENGTHS.pack(len(key), len(value)), key, value)
         self._size_bytes += len(key) + len(value)
 
     def size_bytes(self) -> int:
-        """As `TableWriter`, but for the scale."""
+        """Return the size so far, or `TABLE_BYTES` once the table has reached `max_bytes`."""
         return TABLE_BYTES if self._size_bytes >= self._max_bytes else self._size_bytes
 
     def contents(self) -> Iterator[bytes]:
-        """As `TableWriter`."""
+        """Yield the encoded pairs, then their checksum."""
         self._disk.write_file()
         content = b"".join(self._pieces)
         yield content
@@ -308,7 +308,7 @@ class SimulatedTable(TableWriter):
         yield _CHECKSUM.pack(crc32(content))
 
     def close(self) -> None:
-        """As `TableWriter`."""
+        """Do nothing: the writer holds no resources."""
 
 
 def _decode_table(path: Path) -> Iterator[tuple[bytes, bytes]]:
@@ -325,32 +325,32 @@ def _decode_table(path: Path) -> Iterator[tuple[bytes, bytes]]:
 
 
 class SimulatedThrottle(Throttle):
-    """Takes no time: what runs on a `SimulatedThread` runs at one instant. Between two parts the power may be lost."""
+    """A throttle that never sleeps, as `SimulatedThread` work is instantaneous. Power may fail at each pause."""
 
     def __init__(self, disk: Disk) -> None:
         self._disk = disk
         self._is_abandoned = False
 
     def step(self) -> None:
-        """As `Throttle`."""
+        """Do nothing."""
 
     def pause(self) -> None:
-        """As `Throttle`."""
+        """Take one disk step instead of sleeping. Raises `Abandoned` after `abandon`."""
         if self._is_abandoned:
             raise Abandoned
         self._disk.step()
 
-    def pause_while(self, holds: Callable[[], bool]) -> None:  # noqa: ARG002  it would hold for ever
-        """As `Throttle`."""
+    def pause_while(self, holds: Callable[[], bool]) -> None:  # noqa: ARG002  the condition cannot change
+        """Pause once, regardless of the condition."""
         self.pause()
 
     def abandon(self) -> None:
-        """As `Throttle`."""
+        """Make all later pauses raise `Abandoned`."""
         self._is_abandoned = True
 
 
 class SimulatedReceiver(SnapshotReceiver):
-    """The real one, on a disk that may be full, fail, or lose its power between any two steps."""
+    """The real snapshot receiver, on a disk that may fill up, fail or lose power between any two steps."""
 
     def __init__(self, directory: Path, thread: DiskThread, disk: Disk) -> None:
         super().__init__(directory, thread)

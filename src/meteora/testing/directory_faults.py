@@ -1,7 +1,7 @@
-"""Faults of whole data directories: people copy them, put old copies back, and lose them.
+"""Data directory faults: an operator copies a directory, restores a stale copy, or loses a directory.
 
-One of these faults is under way at a time. Each stays within what a cluster can notice or survive: an old copy comes
-only once all peers know better, and a lost directory is found again if the cluster can't do without it.
+Only one of these faults is active at a time, and a cluster can detect or survive each. A stale copy starts only when
+all peers can tell that it is stale. A lost directory reappears if the cluster fails to replace the member.
 """
 
 import asyncio
@@ -20,11 +20,11 @@ POLL_SECONDS: Final = 0.01
 """Seconds between two checks of a copy: less than a node needs to join."""
 
 REPLACE_SECONDS: Final = 12.0
-"""Seconds for a node to replace its former self: an election, the stated silence, and two changes."""
+"""Seconds allowed for `--auto-replace`: an election, the required inactivity, and two membership changes."""
 
 
 class DirectoryFaults:
-    """Each public method is a kind of fault. It returns when the fault has passed."""
+    """Data directory faults. Each public method injects one fault and returns when it is over."""
 
     def __init__(self, cluster: Cluster, outages: Outages) -> None:
         self._cluster = cluster
@@ -33,7 +33,7 @@ class DirectoryFaults:
         self._is_busy = False
 
     async def copy_directory(self) -> None:
-        """A copy of a running member's directory is opened on the same host, at other ports."""
+        """Start a copy of a running member's directory on other ports of the same host. It must not serve."""
         async with self._chosen() as machine:
             if machine is None:
                 return
@@ -47,7 +47,7 @@ class DirectoryFaults:
             twin.kill()
 
     async def roll_back(self) -> None:
-        """A member starts on an old copy of its directory. Later it gets its own back, or replaces its former self."""
+        """Start a member on a stale copy of its directory, then restore the original or use `--auto-replace`."""
         async with self._chosen() as machine:
             if machine is None:
                 return
@@ -65,14 +65,14 @@ class DirectoryFaults:
             self._start(machine)
 
     async def wipe(self) -> None:
-        """A member loses its directory, and replaces its former self. The old directory may turn up again."""
+        """Wipe a member's directory, and restart it with `--auto-replace`. The old directory may reappear."""
         async with self._chosen() as machine:
             if machine is not None:
                 await self._replace(machine, None)
 
     @asynccontextmanager
     async def _chosen(self) -> AsyncIterator[Machine | None]:
-        """Yield a running member of a cluster of three voters or more; None if there is none for now."""
+        """Yield a random running member of a cluster with at least three voters, or None to skip the fault."""
         machine = self._outages.any_machine()
         members = None if machine.node is None else machine.node.members
         is_member = members is not None and machine.node_id in members.by_id and len(members.configuration.voters) > 2
@@ -96,7 +96,10 @@ class DirectoryFaults:
         return all(committed_index > copy.disk.last_index for _, committed_index, _ in known)
 
     async def _watch(self, machine: Machine, knowing: Collection[Directory]) -> None:
-        """Let an old copy run for a while, as long as it is the same, and all of its peers know it to be old."""
+        """Check for a while that a stale copy connects to no peer.
+
+        Stop early if the copy changes, or if a peer appears that does not know the copy is stale.
+        """
         copy, last_index = machine.directory, machine.disk.last_index
         ends_at = self._cluster.loop.now + self._outages.some_seconds()
         while self._cluster.loop.now < ends_at and machine.directory is copy and copy.disk.last_index == last_index:
@@ -108,7 +111,7 @@ class DirectoryFaults:
         self._cluster.faults["old copy stopped"] += not machine.is_up
 
     async def _replace(self, machine: Machine, damaged: Directory | None) -> None:
-        """Start a member with `--auto-replace`, on a damaged directory or on an empty one."""
+        """Start a member with `--auto-replace`, on a corrupt or empty directory."""
         old = machine.directory
         machine.kill()
         if damaged is None:
@@ -139,7 +142,7 @@ class DirectoryFaults:
             machine.start()
 
     async def _until(self, holds: Callable[[], bool], seconds: float = LONGEST_SECONDS) -> bool:
-        """Wait for a condition, and return whether it has come to hold."""
+        """Wait up to `seconds` for a condition, and return whether it holds."""
         ends_at = self._cluster.loop.now + seconds
         while not holds() and self._cluster.loop.now < ends_at:  # noqa: ASYNC110  time is simulated
             await asyncio.sleep(10 * POLL_SECONDS)
@@ -147,7 +150,7 @@ class DirectoryFaults:
 
 
 def _damaged(copy: Directory, machine: Machine) -> Directory:
-    """Return an old copy that its node has recognised. Otherwise return a copy of the member that lacks its log."""
+    """Return `copy` if its node has marked it as stale, or else a new copy of the directory without its log."""
     identity = read_identity(copy.disk.root)
     if identity is not None and identity.claimed and not copy.is_removed:
         return copy

@@ -1,6 +1,6 @@
-"""Faults that begin another history: a restore, a recovery, and a member that loses its disk and founds anew.
+"""Faults that create a new cluster: a restore, a recovery, and a second bootstrap after a disk loss.
 
-Each history is a `Cluster` with its own invariants. All of them share the network and the addresses.
+Each new `Cluster` has its own invariant checker. All clusters share the network and the addresses.
 """
 
 import asyncio
@@ -24,16 +24,16 @@ from meteora.testing.progress import until
 from meteora.testing.replay import Replay
 
 CALLED_SECONDS: Final = 5.0
-"""Seconds in which a running member calls each of its peers: the timeout of one attempt, and the longest pause."""
+"""Seconds within which a running member dials every peer. This covers a connect timeout and the maximum backoff."""
 
 OPERATOR_SECONDS: Final = 1.0
-"""Seconds of the wall clock before each attempt at a restore or recovery, which takes no simulated time."""
+"""Seconds added to the wall clock before each restore or recovery attempt, which takes no simulated time."""
 
 
 class _Backup(NamedTuple):
     content: bytes
     keyspace: Replay
-    """The model of the history that the backup is from."""
+    """The reference model of the cluster that was backed up."""
 
 
 class Disasters:
@@ -58,7 +58,7 @@ class Disasters:
         """Return a new cluster of one running node, and stop all machines of the old one."""
         outages = Outages(old)
         survivor = outages.any_machine()
-        # It falls behind, or takes entries that are never committed.
+        # The survivor falls behind, or appends entries that are never committed.
         await outages.cut_off(survivor, outages.some_seconds())
         survivor.kill()
         new = old.another_history()
@@ -69,7 +69,7 @@ class Disasters:
         _begin(new, first)
         if is_recovered:
             _check_kept_revisions(old.keyspace.model, new.keyspace.model)
-        # The other members of the old cluster call it, which must not stop it.
+        # The old cluster's other members still dial the new node, which must keep running.
         await until(new, lambda: first.node is not None or not first.is_up, "start")
         await asyncio.sleep(old.random.uniform(0.5, 2.0))
         for machine in old.machines.values():
@@ -92,7 +92,7 @@ class Disasters:
 
 
 def _recover(old: Cluster, new: Cluster, first: Machine) -> bool:
-    """Recover from the old machine's disk. Return False if the tool refuses it, as it does that of a lone member."""
+    """Recover from the old machine's disk. Return False if it is unusable, as in a single-member cluster."""
     survivor = old.machines[first.node_id]
     if survivor.directory.is_removed:
         return False
@@ -115,7 +115,7 @@ def _recover(old: Cluster, new: Cluster, first: Machine) -> bool:
 
 
 def _check_kept_revisions(old: Model | None, new: Model | None) -> None:
-    """Raise `Violation` if a recovered key has a revision that the old history gave to a write of other keys."""
+    """Raise `Violation` if a recovered key has a revision that the old cluster assigned to another write."""
     if old is None or new is None:
         return
     for key, pair in new.history[new.revision].items():
@@ -125,7 +125,7 @@ def _check_kept_revisions(old: Model | None, new: Model | None) -> None:
 
 
 def _is_finished(cluster: Cluster, machine: Machine, tool: Callable[[], None]) -> bool:
-    """Run a tool, and return whether it came to its end. The machine crashes within it, or right after it."""
+    """Run a tool, and return whether it completed. The machine crashes during or right after the run."""
     cluster.loop.epoch_seconds += OPERATOR_SECONDS
     machine.disk.mend()
     machine.disk.lose_power_after(cluster.random.choice([0, cluster.random.randint(1, 50)]), of_snapshots_only=False)
@@ -158,7 +158,10 @@ def _begin(new: Cluster, first: Machine) -> None:
 
 
 async def found_anew(cluster: Cluster, lost: Machine) -> None:
-    """Start a member that has lost its disk as a first node. It must stop when the others call it, and stay down."""
+    """Bootstrap a second cluster on a member that lost its disk.
+
+    The node must stop when its former peers connect, and must stay down after a restart.
+    """
     cluster.faults["founds anew"] += 1
     outages = Outages(cluster)
     rival = cluster.rival = cluster.another_history()

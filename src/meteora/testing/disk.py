@@ -1,21 +1,20 @@
-"""The disk of a simulated node: what survives a crash, and when it has it.
+"""The disk of a simulated node: its latency, its failures, and the data that survives a crash.
 
-Rules of the model, each of them what a real disk may do:
+Each rule models behaviour that a real disk may show:
 
-- Of the log, a loss of power leaves any of the blocks that were written since the last sync (`BlockFolder`). The log
-  must then be as it was after one of these writes, or before them.
-- A loss of power may undo a rename until its directory is fsynced (`BlockFolder`, `Renames`).
-- A sync takes as long as the disk is slow. It may fail; then nobody knows what is there until the next start, and who
-  writes on is wrong (`meteora.testing.invariants`).
-- A full disk takes no writes and no flushes, until there is space again. It keeps its data.
-- Data that is read back may have a flipped bit.
-- The state machine's database has no write-ahead log: a crash takes it back to some batch at or after its last flush.
-- The files of snapshots are real ones, in a directory that is thrown away. A crash may cut them short or spoil them:
-  nobody may believe in them without a look.
-- The power may be lost, or the process die, at any step of what is done on the disk, in the middle of a function, too.
-  The disk then stays as it was at that step, whatever the function does as it ends.
+- A power loss keeps any subset of the log blocks written since the last sync (`BlockFolder`). The log must then match
+  its state before these writes or after one of them.
+- A power loss may undo a rename until its directory is fsynced (`BlockFolder`, `Renames`).
+- A sync may be slow or fail. After a failure, the contents are unknown until the next start, and a further write
+  violates an invariant (`meteora.testing.invariants`).
+- A full disk rejects writes and flushes, but keeps its data.
+- A read may return a flipped bit.
+- The state machine's database has no write-ahead log: a crash reverts it to some batch at or after its last flush.
+- Snapshots are real files in a temporary directory. A crash may truncate or corrupt them, so they must be verified.
+- The power may fail, or the process may die, at any disk step, even inside a function. The disk then keeps its state at
+  that step, regardless of the function's cleanup code.
 
-The models in `meteora.testing.databases` read and write it.
+The models in `meteora.testing.databases` read and write this disk.
 """
 
 import asyncio
@@ -46,23 +45,23 @@ T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
 PairOrKey = tuple[bytes, bytes | None]
-"""A key with its new value; None: it is deleted."""
+"""A key and its new value, or None for a deletion."""
 
 FIRST_STATE = "kv"
-"""The directory of the state that a node begins with."""
+"""The name of a node's initial state directory."""
 
 USUAL_SYNC_SECONDS = 0.002
 
 POWER_LOSS_RATE = 0.7
-"""Of all crashes. In the others only the process dies, and the next one reads all that was written."""
+"""Fraction of crashes that are power losses. Other crashes kill only the process, so unsynced log writes survive."""
 
 
 class PowerLost(BaseException):
-    """The machine is off: what was being done ends in the middle."""
+    """A simulated power loss, which interrupts the current operation."""
 
 
 class NoLock(DirectoryLock):
-    """Stands for the lock of a directory: a killed process would keep a real one."""
+    """A stub for the directory lock, because a killed simulated process would never release a real lock."""
 
     def __init__(self, name: Path) -> None:
         self.name = self.root = self.path = self._absolute_name = name
@@ -70,17 +69,17 @@ class NoLock(DirectoryLock):
         self.is_pinned = True
 
     def close(self) -> None:
-        """As `DirectoryLock`."""
+        """Do nothing: no lock is held."""
 
     def _is_in(self, directory: Path) -> bool:  # noqa: ARG002  no directory moves
         return True
 
 
 class LogWrite(NamedTuple):
-    """One write to the log, on its way to the platter."""
+    """A log write that is not synced yet."""
 
     entries: Sequence[Entry]
-    """They replace what was at or after the first of them."""
+    """The new entries, which replace all existing entries from their first index on."""
     state: LogState
 
 
@@ -89,14 +88,14 @@ class StateFiles:
     """One database of a state machine."""
 
     pairs: dict[bytes, bytes] = field(default_factory=dict)
-    """As of the last flush."""
+    """The durable pairs as of the last flush."""
     unflushed: list[tuple[PairOrKey, ...]] = field(default_factory=list)
-    """The batches since."""
+    """The batches written since the last flush."""
     dead_bytes: int = 0
-    """Bytes of replaced and deleted pairs that are flushed. They take space until a merge."""
+    """Bytes of flushed pairs that were overwritten or deleted. They use space until a compaction."""
 
     def keep(self, count: int) -> None:
-        """The first `count` of the unflushed batches are durable."""
+        """Make the first `count` unflushed batches durable."""
         for batch in self.unflushed[:count]:
             self.dead_bytes += sum(len(key) + len(self.pairs[key]) for key in dict(batch) if key in self.pairs)
             apply_batch(batch, self.pairs)
@@ -104,10 +103,10 @@ class StateFiles:
 
 
 class Disk:
-    """The data that a node leaves when its process dies. It outlives processes, and one at a time uses it."""
+    """A node's persistent data. It outlives processes, and only one process uses it at a time."""
 
     def __init__(self, random: Random, root: Path) -> None:
-        """Its files are in the directory `root`, which is made."""
+        """Create an empty disk that keeps its real files in `root`."""
         self._random = random
         self.root = root
         make_empty(root)
@@ -118,14 +117,14 @@ class Disk:
         self.renames = Renames(step)
         """The renames of real files below `root`."""
         self.watermark = 0
-        """As the process sees it."""
+        """The log's watermark as the process sees it."""
         self.log_state = LogState()
-        """That of the log as far as it is synced."""
+        """The log state as of the last sync."""
         self.entries: list[Entry] = []
-        """The log after the base as far as it is synced."""
+        """The synced entries after the log's base."""
         self.unsynced: list[LogWrite] = []
         self.damage = ""
-        """How the log differs from all that a loss of power may leave; empty if it does not."""
+        """A description of why the log is invalid after a power loss; empty if it is valid."""
         self.states: dict[str, StateFiles] = {}
         """The state machine's databases, by directory."""
         self.sync_seconds = USUAL_SYNC_SECONDS
@@ -135,22 +134,22 @@ class Disk:
         self.corrupts_next_get = False
         self.is_full = False
         self.has_failed = False
-        """A sync or a write has failed in the life of the present process."""
+        """Whether a log sync or write has failed since the current process started."""
         self.has_corrupted_read = False
-        """The present process was given other bytes of an entry than there are."""
+        """Whether the current process has read an entry with injected corruption."""
         self._working: dict[asyncio.Future[None], None] = {}
         self.power_lost: Callable[[], None] = lambda: None
-        """Called when the power is lost in the middle of something."""
+        """Callback for a power loss during a disk operation."""
         self.steps = 0
-        """Fsyncs, flushes and changes of files so far."""
+        """Number of disk steps so far: fsyncs, flushes and file changes."""
         self._steps_left = 0
-        """Until the power is lost; 0: it is not going to be."""
+        """Steps until the scheduled power loss; 0 if none is scheduled."""
         self._counts_snapshots_only = False
         self._files_at_loss: dict[Path, bytes | None] | None = None
-        """Of the files below `root`, None for a directory, when the power was lost; None while it is on."""
+        """The contents of `root` at the power loss (see `_files_below`); None while the power is on."""
 
     def copy_from(self, other: "Disk") -> None:
-        """Fill this empty disk with the files of another one, as a process reads them at this instant."""
+        """Copy another disk to this empty disk, including unsynced log writes but not unflushed batches."""
         shutil.copytree(other.root, self.root, dirs_exist_ok=True)
         self.log_files.copy_from(other.log_files)
         self.log_state, self.entries = read_log(self.log_files)
@@ -162,11 +161,11 @@ class Disk:
     # Power
 
     def lose_power_after(self, steps: int, *, of_snapshots_only: bool) -> None:
-        """The power is lost at the step after so many others; in what is done about snapshots, or in anything."""
+        """Schedule a power loss in `steps` disk steps, optionally counting only snapshot steps. 0 cancels it."""
         self._steps_left, self._counts_snapshots_only = steps, of_snapshots_only
 
     def step(self, *, of_snapshot: bool = True) -> None:
-        """Between this and the next call, something is done that survives a crash. Raises `PowerLost` at the time."""
+        """Mark a possible crash point between durable changes. Raises `PowerLost` if a power loss is due."""
         self.steps += 1
         if self._files_at_loss is not None:
             raise PowerLost
@@ -177,7 +176,7 @@ class Disk:
                 raise PowerLost
 
     async def guarded(self, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
-        """Call the function; if the power is lost in it, never return."""
+        """Call the function. If the power fails during the call, run `power_lost` and never return."""
         try:
             return function(*arguments)
         except PowerLost:
@@ -187,7 +186,7 @@ class Disk:
     # Time
 
     async def work(self, share: float = 1.0) -> None:
-        """Take as long as this disk takes for a sync, or a share of that."""
+        """Sleep for a random sync latency, scaled by `share`."""
         loop = asyncio.get_running_loop()
         done: asyncio.Future[None] = loop.create_future()
         self._working[done] = None
@@ -196,7 +195,7 @@ class Disk:
         self._working.pop(done, None)
 
     def change_speed(self, sync_seconds: float) -> None:
-        """From now on a sync takes about so long; those that are under way end now."""
+        """Set the mean sync latency, and complete all syncs in progress."""
         self.sync_seconds = sync_seconds
         for done in self._working:
             _finish(done)
@@ -216,9 +215,9 @@ class Disk:
             raise DiskFull("simulated: no space left")
 
     def _before_sync(self, file: BlockFile) -> None:
-        """Raise `DiskFailure` if it is time.
+        """Raise `DiskFailure` if a sync failure is scheduled.
 
-        The kernel then takes for clean what it could not write, and the next sync would not tell.
+        The kernel then marks the unwritten pages as clean, so the next sync would report no error.
         """
         self.step(of_snapshot=self._is_being_cut)
         if self.fails_next_sync:
@@ -238,7 +237,7 @@ class Disk:
         return any(write.state.base != self.log_state.base for write in self.unsynced)
 
     def settle(self) -> None:
-        """All writes to the log are durable."""
+        """Mark all log writes as durable."""
         for write in self.unsynced:
             self.entries = after(self.entries, write)
             self.log_state = write.state
@@ -246,26 +245,26 @@ class Disk:
 
     @property
     def base(self) -> Base:
-        """The last entry that was cut off the log."""
+        """The position of the last entry that was compacted from the log."""
         return self.log_state.base
 
     @property
     def hard_state(self) -> HardState:
-        """Term, vote and commit as far as they are synced."""
+        """The term, vote and commit index as of the last sync."""
         return self.log_state.hard_state
 
     @property
     def state_directory(self) -> str:
-        """Which of the states the log continues."""
+        """The name of the state directory that the synced log refers to."""
         return self.log_state.state_directory or FIRST_STATE
 
     @property
     def last_index(self) -> int:
-        """Of the log as far as it is synced."""
+        """The index of the last synced entry."""
         return self.base.index + len(self.entries)
 
     def read_entry(self, encoded: bytes) -> bytes:
-        """Return the bytes of an entry, or something like them."""
+        """Return an encoded entry, with one bit flipped if a corrupt read is scheduled."""
         if not self.corrupts_next_read:
             return encoded
         self.corrupts_next_read = False
@@ -275,11 +274,11 @@ class Disk:
         return bytes(flipped)
 
     def term(self, index: int) -> int:
-        """The term at `index`, from the base to the last index."""
+        """Return the term at `index`, which must be between the base and the last index."""
         return self.entries[index - 1 - self.base.index].term if index > self.base.index else self.base.term
 
     def holds(self, index: int, term: int) -> bool:
-        """Whether the entry of `term` is durable at `index`, or what came of it is, or of another one."""
+        """Return whether the entry (index, term) is durable. Before the log's base, any term matches."""
         if index <= self.base.index:
             return index < self.base.index or term == self.base.term
         return index <= self.last_index and self.entries[index - 1 - self.base.index].term == term
@@ -287,7 +286,7 @@ class Disk:
     # The state machine's databases
 
     def open_state(self, path: Path) -> StateFiles:
-        """The database in the directory `path`, made if it isn't there. Raises `DiskFull`."""
+        """Return the database in the directory `path`, creating it if needed. Raises `DiskFull`."""
         if not path.is_dir():
             self.write_file()
             path.mkdir()
@@ -296,12 +295,12 @@ class Disk:
         return self.states[path.name]
 
     def durable_position(self, name: str) -> tuple[int, int]:
-        """Index and term up to which the state in the directory `name` would be there after a crash."""
+        """Return the durable applied index and term of the state in the directory `name`."""
         files = self.states.get(name)
         return (0, 0) if files is None else decode_position(self.root / name, files.pairs.get(APPLIED_KEY))
 
     def flush(self, files: StateFiles) -> None:
-        """All of a database is durable. Raises `DiskFull`, or `DiskFailure` if it is time."""
+        """Make a whole database durable. Raises `DiskFull`, or `DiskFailure` if a failure is scheduled."""
         self.step(of_snapshot=False)
         if self.is_full:
             raise DiskFull("simulated: no space left")
@@ -309,13 +308,13 @@ class Disk:
         files.keep(len(files.unflushed))
 
     def fail_flush_if_due(self) -> None:
-        """Raise `DiskFailure` if it is time."""
+        """Raise `DiskFailure` if a flush failure is scheduled."""
         if self.fails_next_flush:
             self.fails_next_flush = False
             raise DiskFailure("simulated: a flush failed")
 
     def write_file(self) -> None:
-        """A file of a snapshot is about to be written. Raises `DiskFull`."""
+        """Take the disk step that precedes a snapshot file write. Raises `DiskFull`."""
         self.step()
         if self.is_full:
             raise DiskFull("simulated: no space left")
@@ -323,7 +322,7 @@ class Disk:
     # Crashes
 
     def crash(self) -> None:
-        """The process is dead, or the machine: what was not durable is kept as far as chance will have it."""
+        """Simulate a process crash or a power loss, keeping a random part of the data that is not durable."""
         if self._files_at_loss is not None:
             _restore(self.root, self._files_at_loss)
             self._files_at_loss = None
@@ -332,7 +331,7 @@ class Disk:
             self._lose_log()
         self._steps_left = 0
         for files in self.states.values():
-            # RocksDB may have flushed on its own account at any batch.
+            # RocksDB may have flushed automatically after any batch.
             files.keep(self._random.choice([0, 0, self._random.randint(0, len(files.unflushed))]))
             files.unflushed.clear()
         if self._random.random() < 0.5:
@@ -342,11 +341,11 @@ class Disk:
 
     @property
     def has_snapshot(self) -> bool:
-        """Whether files of a snapshot are here, to be sent or being received."""
+        """Whether the disk has a directory for an incoming or outgoing snapshot."""
         return any((self.root / name).is_dir() for name in (INCOMING, OUTGOING))
 
     def spoil_snapshots(self) -> None:
-        """Cut short, or spoil, some of their files."""
+        """Truncate or corrupt a random subset of the snapshot files."""
         for name in (INCOMING, OUTGOING):
             for path in sorted((self.root / name).glob("*")):
                 if self._random.random() < 0.5:
@@ -361,14 +360,14 @@ class Disk:
         path.write_bytes(content)
 
     def mend(self) -> None:
-        """Nothing fails any more, and nothing is slow."""
+        """Clear all injected faults, and restore the normal latency."""
         self.fails_next_sync = self.fails_next_flush = self.is_full = False
         self.corrupts_next_read = self.corrupts_next_get = False
         self._steps_left = 0
         self.change_speed(USUAL_SYNC_SECONDS)
 
     def _lose_log(self) -> None:
-        """The power is lost: of the log, blocks that were not synced may be missing."""
+        """Drop random unsynced log blocks, and set `damage` if the remaining log is invalid."""
         self.log_files.lose_power(self._random)
         self.watermark = self._random.randint(0, self.watermark)
         possible = [(self.log_state, self.entries)]
@@ -385,7 +384,7 @@ class Disk:
 
 
 def after(entries: Sequence[Entry], write: LogWrite) -> list[Entry]:
-    """The entries of a log after a write."""
+    """Return the entries of a log after a write."""
     first_index = write.entries[0].index if write.entries else write.state.last_index + 1
     kept = [entry for entry in entries if write.state.base.index < entry.index < first_index]
     return [*kept, *write.entries]
@@ -410,7 +409,7 @@ def _finish(done: "asyncio.Future[None]") -> None:
 
 
 def apply_batch(batch: Sequence[PairOrKey], pairs: dict[bytes, bytes]) -> None:
-    """Make the changes of a batch."""
+    """Apply a batch to `pairs` in place."""
     for key, value in batch:
         if value is None:
             pairs.pop(key, None)
@@ -419,10 +418,9 @@ def apply_batch(batch: Sequence[PairOrKey], pairs: dict[bytes, bytes]) -> None:
 
 
 class SimulatedThread(DiskThread):
-    """A disk thread without a thread: what it runs takes as long as the disk says, and the loop goes on meanwhile.
+    """A `DiskThread` without a real thread. Each job takes simulated disk time while the loop keeps running.
 
-    As on a real one, one thing runs at a time, in the order in which it was handed over, whether or not the caller
-    still waits for it.
+    As on a real thread, jobs run one at a time in submission order, even if the caller has stopped waiting.
     """
 
     def __init__(self, disk: Disk, random: Random) -> None:
@@ -433,13 +431,13 @@ class SimulatedThread(DiskThread):
         self._is_closed = False
 
     async def run(self, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
-        """Run the function at some instant of the time that it takes."""
+        """Run the function at a random instant within its simulated duration, and return its result."""
         answer: T = await self._handed_over(lambda: function(*arguments))
         return answer
 
     def begin(self, function: Callable[[], object], done: Callable[[BaseException | None], object]) -> None:
-        """Run the function at some instant of the time that it takes, and tell `done` of its end."""
-        # Not a closure: a traceback would hold on to it, and so to the whole node, after `SimulatedLoop.forget`.
+        """Submit the function like `run`, and call `done` with its exception or None."""
+        # Avoid a closure: a traceback would keep it, and thus the whole node, alive after `SimulatedLoop.forget`.
         self._handed_over(function).add_done_callback(partial(_tell, done))
 
     def _handed_over(self, function: Callable[[], Any]) -> "asyncio.Future[Any]":
@@ -467,7 +465,7 @@ class SimulatedThread(DiskThread):
         return function(*arguments)
 
     def close(self) -> None:
-        """Run at once what was handed over before."""
+        """Run all queued jobs immediately, and reject new ones."""
         self._is_closed = True
         while self._waiting:
             self._waiting.popleft().run()()
@@ -480,10 +478,10 @@ class _Job(NamedTuple):
     answer: asyncio.Future[Any]
 
     def run(self) -> Callable[[], None]:
-        """Run it; what tells the one who waits."""
+        """Run the function, and return a callback that completes the future."""
         try:
             result = self.function()
-        except Exception as error:  # noqa: BLE001  the caller gets it, whatever it is
+        except Exception as error:  # noqa: BLE001  the future passes every error to the caller
             failure = error
             return lambda: None if self.answer.done() else self.answer.set_exception(failure)
         return lambda: None if self.answer.done() else self.answer.set_result(result)
@@ -495,7 +493,7 @@ async def _forever() -> NoReturn:
 
 
 def _files_below(root: Path) -> dict[Path, bytes | None]:
-    """The content of every file, None for a directory; what holds others comes before them."""
+    """Map each path below `root` to its content, or to None for a directory. Parents precede their children."""
     return {path: None if path.is_dir() else path.read_bytes() for path in sorted(root.rglob("*"))}
 
 

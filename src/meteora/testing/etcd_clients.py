@@ -1,7 +1,7 @@
-"""Clients that use etcd's API at any node: keys, ranges, transactions, history and leases.
+"""Clients that use etcd's API on random nodes: keys, ranges, transactions, history and leases.
 
-A client of etcd sends no write twice, so a write that gets no answer stays in doubt. But some number their writes, as
-Meteora lets them, and may send these again.
+A standard etcd client never resends a write, so a lost response leaves the outcome unknown. Some of these clients add
+Meteora's request ids, which make retries safe.
 """
 
 import asyncio
@@ -29,22 +29,22 @@ from meteora.testing.permissions import forbidden_request
 from meteora.testing.requests import Requests
 
 THINK_SECONDS: Final = (0.1, 0.3, 1.0)
-"""Between two requests of one client, on average: one of these."""
+"""Choices for the mean seconds between the requests of one client."""
 
 ATTEMPT_SECONDS: Final = (0.2, 5.0)
-"""For which a client waits for an answer, from and to."""
+"""Minimum and maximum timeout of one attempt, in seconds."""
 
 RETRY_SECONDS: Final = 6.0
-"""For which a write is sent again."""
+"""Seconds after which a write is no longer retried."""
 
 PAUSE_SECONDS: Final = 0.1
-"""Between two attempts, at most."""
+"""Maximum seconds between attempts."""
 
 LEASE_SECONDS: Final = (2, 5, 1_000)
-"""The time to live of a lease that nobody renews."""
+"""Choices for a lease's TTL in seconds. These leases are never renewed."""
 
 KEPT_REVISIONS: Final = 20
-"""Revisions that a client remembers, to read at them."""
+"""Number of recent revisions that a client remembers for historical reads."""
 
 _METHODS: Final[dict[type, Method[Any, Any]]] = {
     kv_pb2.GetReq: GET,
@@ -73,11 +73,11 @@ def _method_of(request: Any) -> Method[Any, Any]:
 
 
 class EtcdClient:
-    """One client, which does one thing after the other."""
+    """A client that sends one request at a time."""
 
     def __init__(self, apis: Apis, number: int, answers: Answers) -> None:
         self.requests = 0
-        """How many it has sent."""
+        """Number of requests sent."""
         self._cluster = apis.cluster
         self._random = self._cluster.random
         self._answers = answers
@@ -90,7 +90,7 @@ class EtcdClient:
         self._limited_user = READER if number % 2 else WRITER
         self._limited_login = EtcdLogin(self._pool, self._limited_user)
         self._is_numbering = self._random.random() < 0.5
-        """Whether it sends a write again until it knows the outcome, under the same request id."""
+        """Whether the client adds request ids to its writes and retries them."""
         self._client_id = self._random.getrandbits(63) + 1
         self._actions = {
             self._write: 4,
@@ -101,19 +101,19 @@ class EtcdClient:
             self._compact: 1,
             self._overstep: 2 if self._cluster.conditions.token_seconds else 0,
         }
-        """How often the client does what."""
+        """The relative frequency of each action."""
         self._is_stopping = False
         self._working: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin to work."""
+        """Start the workload."""
         self._cluster.loop.call_in(self._process, 0.0, self._begin)
 
     def _begin(self) -> None:
         self._working = asyncio.ensure_future(self._work())
 
     async def stop(self) -> None:
-        """Finish the last request."""
+        """Stop the workload, and wait for the last request."""
         self._is_stopping = True
         assert self._working is not None
         await self._working
@@ -124,7 +124,7 @@ class EtcdClient:
             (act,) = self._random.choices(list(self._actions), list(self._actions.values()))
             await (self._write_plainly if self._cluster.keyspace.model is None else act)()
 
-    # Requests whose answers say what the keys are
+    # Requests whose responses are checked against the model
 
     async def _write(self) -> None:
         await self.ask(self._requests.put() if self._random.random() < 0.7 else self._requests.delete())
@@ -136,7 +136,7 @@ class EtcdClient:
         await self.ask(self._requests.transaction(self._revisions))
 
     async def ask(self, request: Request, machine: Machine | None = None) -> bool:
-        """Send a request to a machine, or to any, and check the answer. Return whether there was one."""
+        """Send a request to `machine` or a random one, check the response, and return whether it succeeded."""
         self._answers.sent(request)
         known_revision = self._cluster.keyspace.revision
         response: Response | Failure = await self._send(request, machine)
@@ -149,7 +149,7 @@ class EtcdClient:
         return True
 
     async def _send(self, request: Any, machine: Machine | None = None) -> Any:
-        """Return a response, or why there is none."""
+        """Send a request, with retries if it has a request id. Return the response or a `Failure`."""
         self.requests += 1
         is_repeated = self._is_numbering and not isinstance(request, rpc_pb2.RangeRequest)
         give_up_at = self._cluster.loop.now + is_repeated * RETRY_SECONDS
@@ -183,7 +183,7 @@ class EtcdClient:
         return await send()
 
     async def _overstep(self) -> None:
-        """Send a request without the permission for it, to a node that knows that auth is enabled."""
+        """Check that a node with auth enabled rejects a request for which the user lacks permission."""
         machine = self._random.choice(list(self._cluster.machines.values()))
         login, request = self._limited_login, forbidden_request(self._random, self._limited_user)
         is_stale = isinstance(request, rpc_pb2.RangeRequest | rpc_pb2.TxnRequest) and may_be_old(request)
@@ -199,10 +199,10 @@ class EtcdClient:
                 "a request needs its permissions", f"user {self._limited_user} was allowed to send {request}"
             )
 
-    # Others, whose effects the log shows
+    # Requests whose effects are checked through the log
 
     async def _write_plainly(self) -> None:
-        """Write by Meteora's own API, as before there were revisions."""
+        """Write through Meteora's native API, which also works at feature levels without revisions."""
         put = self._requests.put()
         kind = CommandKind.PUT if self._random.random() < 0.7 else CommandKind.DELETE
         self._answers.sent(put)

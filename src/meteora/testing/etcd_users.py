@@ -1,4 +1,4 @@
-"""All that use etcd's API in one run: clients that write, read and undo, and watchers."""
+"""The etcd API workload of a run: watchers, and clients that write, read and undo."""
 
 import asyncio
 
@@ -12,10 +12,10 @@ from meteora.testing.watchers import Watcher
 
 
 class EtcdUsers:
-    """Some clients and watchers, as many as the seed says."""
+    """A random number of etcd API clients and watchers."""
 
     def __init__(self, apis: Apis) -> None:
-        """Begin to work."""
+        """Create and start the clients and watchers."""
         self._cluster = cluster = apis.cluster
         choose = cluster.random.choice
         self._answers = Answers(cluster.keyspace, cluster.keyspace.revision)
@@ -31,11 +31,11 @@ class EtcdUsers:
 
     @property
     def requests(self) -> int:
-        """How many were sent."""
+        """The total number of requests that the clients have sent."""
         return sum(client.requests for client in self._clients)
 
     async def stop(self) -> None:
-        """Let the clients finish what they are at. The watchers go on, and read what is left at once."""
+        """Stop the clients. The watchers keep running, and read their remaining events without pauses."""
         await asyncio.gather(*(client.stop() for client in self._clients))
         for watcher in self._watchers:
             watcher.hurry()
@@ -55,7 +55,7 @@ class EtcdUsers:
                     keyspace.fail("progress", f"{machine.name} does not answer")
 
     async def finish(self) -> None:
-        """End the watchers, and check the writes without an answer."""
+        """Stop the watchers, and check the writes and undos that were not acknowledged."""
         await asyncio.gather(*(watcher.stop() for watcher in self._watchers))
         self._answers.check_values()
         self._undos.check_revisions()

@@ -1,7 +1,7 @@
-"""The faults of a simulated run and their times, drawn from the seed.
+"""The fault schedule of a simulated run, derived from the seed.
 
-Each seed has a mood of its own: some kinds of faults don't happen in it at all, the others at rates that it draws. So
-some runs are about one fault alone, and others about many at once.
+Each seed enables a random subset of the fault kinds, at random rates. Some runs therefore test a single kind, and
+others combine many.
 """
 
 import asyncio
@@ -18,18 +18,18 @@ from meteora.testing.outages import Outages
 from meteora.testing.replication_faults import ReplicationFaults
 
 LATE_ANSWERS_RATE = 0.15
-"""Part of the runs in which nothing else goes wrong: other faults mostly end the reign of a deposed leader too soon."""
+"""Fraction of runs with only the "answer late" fault. Other faults usually make a stale leader step down too soon."""
 
 Fault = Callable[[], Awaitable[None]]
 
 
 class Nemesis:
-    """Breaks things, until it is stopped; `heal` mends what can be mended."""
+    """The fault injector. It runs until `stop`, and `heal` then repairs the recoverable faults."""
 
     def __init__(self, cluster: Cluster, only: Collection[str] = (), pause_seconds: float = 0.3) -> None:
-        """Of all kinds of faults the seed chooses some; or they are those that are named, as they are counted.
+        """Enable the faults named in `only` (see `kinds`), or by default a random subset.
 
-        `pause_seconds` is the mean time between two faults that are named.
+        `pause_seconds` is the mean time between faults. It applies only with `only`.
         """
         self._cluster = cluster
         self._random: Random = cluster.random
@@ -86,19 +86,19 @@ class Nemesis:
             chosen = ["answer late"]
         else:
             chosen = self._random.sample(list(self.kinds), self._random.randint(1, len(kinds)))
-        # Faults that are named shall all happen, and soon.
+        # Equal weights make every requested fault occur soon.
         self._weights = {name: 1.0 if only else self._random.random() for name in chosen}
         self._pause_seconds = pause_seconds if only else self._random.choice([0.3, 1.0, 3.0])
 
     async def run_for(self, seconds: float) -> None:
-        """Break things for so long, and wait for what passes by itself."""
+        """Inject faults for `seconds`, then wait for the transient ones to end."""
         breaking = asyncio.ensure_future(self.run())
         await asyncio.sleep(seconds)
         await self.stop()
         await breaking
 
     async def run(self) -> None:
-        """Break something now and then."""
+        """Inject faults at random intervals until `stop` is called."""
         while True:
             await asyncio.sleep(self._random.expovariate(1 / self._pause_seconds))
             if self._is_stopping:
@@ -115,13 +115,13 @@ class Nemesis:
         task.result()
 
     async def stop(self) -> None:
-        """Break nothing more; wait for what passes by itself."""
+        """Stop injecting faults, and wait for the transient ones to end."""
         self._is_stopping = True
         while self._tasks:
             await asyncio.wait(self._tasks)
 
     def heal(self) -> None:
-        """Mend the network and the disks, wake who is paused, start who is down."""
+        """Repair the network, disks and clock rates, resume paused processes, and restart stopped members."""
         self._cluster.network.heal()
         for machine in self._cluster.machines.values():
             machine.stall_until = 0.0
@@ -133,5 +133,5 @@ class Nemesis:
                 machine.start()
 
     async def lose_some(self, voters: Sequence[Machine]) -> None:
-        """Less than half of the voters are gone for good, with their disks. They are removed; some are replaced."""
+        """Destroy the disks of a random minority of the voters, then remove or replace those members."""
         await self._membership.lose_some(voters)

@@ -1,4 +1,4 @@
-"""The first start of a cluster by `--initial-cluster`, while machines lose power and can't reach one another."""
+"""Cluster bootstrap with `--initial-cluster`, under power losses and partitions."""
 
 import asyncio
 from typing import Final
@@ -9,11 +9,11 @@ from meteora.testing.outages import Outages
 POLL_SECONDS: Final = 0.1
 
 MAX_START_STEPS: Final = 20
-"""Steps on the disk in which the power may be lost: about those of a start that founds or joins."""
+"""Latest disk step for a power loss: roughly the number of steps that a bootstrap or join takes."""
 
 
 async def found_together(cluster: Cluster) -> None:
-    """Start all machines with the same list, in any order, and return once one of them leads."""
+    """Start all machines in random order with the same `--initial-cluster`, and wait for a leader."""
     cluster.faults["founded by a list"] += 1
     await asyncio.gather(*(_start(cluster, machine) for machine in cluster.machines.values()))
 

@@ -1,7 +1,7 @@
-"""Histories of clients: every operation with the instants of its call and its return.
+"""Client histories: every operation with its call time and return time.
 
-Times are any numbers that never fall and that all clients share: seconds of one clock, or a counter. An operation whose
-outcome is unknown has no return: it may have taken effect at any time since its call, or may yet.
+Times can come from any monotonic source that all clients share, such as a clock or a counter. An operation with an
+unknown outcome never returns: it may take effect at any time after its call.
 """
 
 from collections.abc import Iterator
@@ -29,7 +29,7 @@ class Operation:
     """The value that was put or read (None: no such key)."""
     called_at: float
     returned_at: float = inf
-    """inf: the outcome is not known."""
+    """The return time; infinite if the outcome is unknown."""
 
     def __str__(self) -> str:
         shown = "" if self.kind is OperationKind.DELETE else f" {self.value!r}"
@@ -45,23 +45,23 @@ class History:
     operations: list[Operation] = field(default_factory=list)
 
     def call(self, client: int, kind: OperationKind, key: bytes, value: bytes | None, now: float) -> Operation:
-        """An operation begins. Of a get, the value comes with its return."""
+        """Record the start of an operation, and return it. For a get, `returned` supplies the value."""
         operation = Operation(client, kind, key, value, now)
         self.operations.append(operation)
         return operation
 
     def returned(self, operation: Operation, now: float, value: bytes | None = None) -> None:
-        """The operation has succeeded; `value` is what a get read."""
+        """Record that an operation succeeded. For a get, `value` is the value read."""
         operation.returned_at = now
         if operation.kind is OperationKind.GET:
             operation.value = value
 
     def had_no_effect(self, operation: Operation) -> None:
-        """The operation certainly did nothing: it is as if it had not been called."""
+        """Remove an operation that definitely had no effect."""
         self.operations.remove(operation)
 
     def by_key(self) -> Iterator[tuple[bytes, list[Operation]]]:
-        """The operations on each key. A get without an answer tells nothing, and is left out."""
+        """Yield each key with its operations. Omit gets without a response, which constrain nothing."""
         keys: dict[bytes, list[Operation]] = {}
         for operation in self.operations:
             if operation.kind is not OperationKind.GET or operation.returned_at < inf:

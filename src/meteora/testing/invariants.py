@@ -1,27 +1,26 @@
-"""The invariants of a simulated run (paper, figure 3), checked after every step and every message.
+"""The invariants of a simulated run (Raft paper, figure 3), checked after every step and every message.
 
-Everything here is seen from outside: what nodes send, what their disks hold, what they apply, what they say of
-themselves. Majorities are counted here, not by `meteora.raft.quorum`, which is what is tested. A violation is raised at
-once, so that the run ends at the first wrong step and not at its consequences.
+The checker observes the nodes' messages, disks, applied entries and Raft state. It counts quorums itself, because
+`meteora.raft.quorum` is under test. A violation is raised immediately, so the run stops at the first wrong step.
 
-- Election safety: a term has at most one leader, and nobody else sends what only a leader sends.
-- A leader has the votes of a majority: of both majorities in a joint configuration.
-- Log matching: entries with the same index and term are the same, and so are the entries before them.
-- Leader completeness: a new leader's log holds everything that earlier terms have committed.
-- State machine safety: no two nodes ever apply different entries at an index, and nobody leaves one out.
-- Applied entries are committed, and committed ones are in the log.
-- Entries that a leader commits are on the disks of a majority, and end with one of its own term (figure 8).
-- A vote is given once in a term, and an entry acknowledged, only by a node whose disk holds it.
-- A leader proposes a membership change only once it has applied the one before.
-- A disk that has failed is not written again before a new start.
-- A loss of power leaves a log as it was after one of its writes, and no synced one is missing. The log then opens.
-- Terms never fall, restarts included; the commit index and the applied index never fall within a run of a node.
-- A write that was acknowledged was applied, once.
-- The log is cut only where it is committed, and only as far as the state survives a crash without it.
-- A snapshot is installed over an older state only, and only what was committed.
-- The same applied index, the same state, byte for byte, and the same membership: after a snapshot, and a crash, too.
+- Election safety: a term has at most one leader, and no other node sends leader messages in it.
+- A leader has the votes of a quorum. A joint configuration requires both majorities.
+- Log matching: entries with the same index and term are identical, and so are all entries before them.
+- Leader completeness: a new leader's log holds all entries committed in earlier terms.
+- State machine safety: no two nodes apply different entries at an index, and no node skips an entry.
+- Applied entries are committed, and committed entries are in the log.
+- Entries that a leader commits are durable on a quorum, and the last of them is from its own term (figure 8).
+- A node votes once per term. It sends a vote or acknowledges an entry only after making it durable.
+- A leader proposes a membership change only after applying the previous one.
+- A node does not write to a failed disk until it restarts.
+- After a power loss, the log opens, matches its state after some write, and contains all synced writes.
+- Terms never decrease, even across restarts. The commit and applied indexes never decrease while a node runs.
+- An acknowledged write was applied exactly once.
+- Log compaction removes only entries that are committed and durable in the state machine.
+- A snapshot contains only committed entries, and replaces only an older state.
+- The same applied index implies a byte-identical state and the same membership, even after a snapshot or a crash.
 
-And at the end of a run, when all members have applied all of the log: the same state, and the same log.
+At the end of a run, when all members have applied the whole log, their states and logs must match.
 """
 
 from bisect import bisect_left
@@ -41,77 +40,77 @@ from meteora.testing.disk import Disk
 
 
 class Violation(Exception):
-    """An invariant does not hold; the message names it first."""
+    """A violated invariant. The message starts with the invariant's name."""
 
 
 class Member(Protocol):
-    """A running node, as far as the invariants look at it."""
+    """The view of a running node that the invariant checker needs."""
 
     node_id: int
     log: Log
-    """Of its core."""
+    """The Raft core's log."""
 
     @property
     def name(self) -> str:
-        """Of this data directory: a node that joins anew under an old id has another one."""
+        """The data directory's name. A node that rejoins with its old id gets a new name."""
 
     @property
     def disk(self) -> Disk:
-        """The disk that must hold all that it acknowledges."""
+        """The disk that must hold everything the node acknowledges."""
 
     @property
     def term(self) -> int:
-        """The term that its core is in."""
+        """The current Raft term."""
 
     @property
     def is_leader(self) -> bool:
-        """Whether its core leads."""
+        """Whether the node considers itself the leader."""
 
     @property
     def configuration(self) -> Configuration:
-        """Its core's."""
+        """The current Raft configuration."""
 
     def holders(self, index: int, term: int) -> list[int]:
         """Return the ids of the nodes that have made an entry durable."""
 
 
 class Replica(Protocol):
-    """A member at the end of a run, when nothing happens any more."""
+    """A member at the end of a run, when the cluster is idle."""
 
     @property
     def name(self) -> str:
-        """Of its data directory."""
+        """The data directory's name."""
 
     @property
     def disk(self) -> Disk:
-        """With its log."""
+        """The disk that holds the member's log."""
 
     @property
     def state(self) -> dict[bytes, bytes]:
-        """Everything in the state machine's database."""
+        """All key-value pairs in the state machine's database."""
 
 
 class Invariants:
-    """All that was seen of a run."""
+    """The invariant checker of one cluster, with all its observations so far."""
 
     def __init__(self) -> None:
         self.violation: Violation | None = None
         self._leaders: dict[int, str] = {}
         self._speakers: dict[int, str] = {}
-        """Names of the nodes that have sent what only a leader sends, by term."""
+        """The name of the node that sent leader messages in each term."""
         self._votes: dict[tuple[str, int], int] = {}
         self._supporters: dict[tuple[int, int], set[int]] = {}
         """The ids of the nodes that voted for a candidate, by term and candidate."""
         self._entries: dict[tuple[int, int], tuple[int, Entry]] = {}
-        """(term of the entry before, the entry) by (index, term), of all entries that were ever on a disk."""
+        """Every entry ever written to a disk, as (previous term, entry) by (index, term)."""
         self._writers: set[str] = set()
         """Names of the nodes that have written to their logs."""
         self._committed: list[int] = [0]
         """Terms of the committed entries, by index."""
         self._committed_in: list[int] = [0]
-        """The terms in which they were committed."""
+        """The term in which each entry was committed, by index."""
         self._applied: list[Entry] = [Entry(0, 0)]
-        """Everything that was applied, by index."""
+        """All applied entries, by index."""
         self._positions: dict[str, int] = {}
         """The last index that each state machine has applied."""
         self._results: dict[int, tuple[Applied, ...]] = {}
@@ -119,15 +118,15 @@ class Invariants:
         self._effects: set[tuple[int, int]] = set()
         """The (client id, sequence) of every write that took effect."""
         self._seen: dict[str, tuple[int, int, int]] = {}
-        """Term, commit and applied index of each running node at the last look."""
+        """The term, commit index and applied index of each node at its last check."""
         self._configurations: dict[str, Configuration] = {}
-        """Of each node at the last look."""
+        """The configuration of each node at its last check."""
         self._states: dict[int, int] = {}
-        """The digest of the state at each applied index at which one was seen."""
+        """The state digest at each observed applied index."""
         self._memberships: dict[int, Configuration] = {}
-        """The configuration at each applied index at which one was seen."""
+        """The configuration at each observed applied index."""
         self._terms: dict[str, int] = {}
-        """The highest term that each node has spoken in, restarts included."""
+        """The highest term that each node's messages have shown to be durable, across restarts."""
 
     @property
     def committed_index(self) -> int:
@@ -136,7 +135,7 @@ class Invariants:
 
     @property
     def leaders(self) -> int:
-        """How many terms had a leader."""
+        """The number of terms that had a leader."""
         return len(self._leaders)
 
     def begin_after(self, base: Base) -> None:
@@ -151,19 +150,19 @@ class Invariants:
             self.fail(invariant, detail)
 
     def fail(self, invariant: str, detail: str) -> NoReturn:
-        """Raise `Violation`; whoever swallows it, the run ends at this step."""
+        """Raise `Violation`, and store it so that the run fails even if a caller swallows the exception."""
         self.violation = self.violation or Violation(f"{invariant}: {detail}")
         raise self.violation
 
     def raise_violation(self) -> None:
-        """Raise the violation again, if there was one that somebody has swallowed."""
+        """Raise the stored violation, if there is one."""
         if self.violation is not None:
             raise self.violation
 
     # After every step
 
     def look_at(self, member: Member) -> None:
-        """Compare a node with what was seen before."""
+        """Check a node's current state against all earlier observations."""
         log = member.log
         self._ensure(
             log.applied <= log.committed <= log.last_index,
@@ -185,7 +184,7 @@ class Invariants:
         self._configurations[member.name] = member.configuration
 
     def restarted(self, member: Member) -> None:
-        """A node begins a new run: what it knows of commits may be older now, its term may not."""
+        """Check a restarted node: its commit index may have decreased, but its term must not."""
         self._seen.pop(member.name, None)
         self._configurations[member.name] = member.configuration
         term = self._terms.get(member.name, 0)
@@ -214,7 +213,8 @@ class Invariants:
             "a leader has the votes of a majority",
             f"{member.name} leads term {member.term} by the votes of {sorted(supporters)}",
         )
-        # A vote may be long on its way, and later terms have committed more. Log matching says the rest.
+        # Votes can arrive after later terms have committed more entries, so check only the last entry committed in an
+        # earlier term. Log matching covers the entries before it.
         index = bisect_left(self._committed_in, member.term) - 1
         self._ensure(
             not is_new or member.log.matches(index, self._committed[index]),
@@ -236,7 +236,7 @@ class Invariants:
             "only the own term is committed by counting",
             f"{member.name}, which leads term {member.term}, commits up to {log.committed}@{log.term(log.committed)}",
         )
-        # The entries before its base are in its state.
+        # Entries before the log's base exist only in the state machine.
         for index in range(max(known + 1, base_index), log.committed + 1):
             term = log.term(index)
             if index < len(self._committed):
@@ -252,7 +252,7 @@ class Invariants:
                 self._ensure_durable(member, index, term)
 
     def _ensure_durable(self, member: Member, index: int, term: int) -> None:
-        """Of an entry that nobody knew to be committed before, a majority must have a copy on disk."""
+        """Check that an entry newly committed by a leader is durable on a quorum."""
         if member.is_leader:
             holders = member.holders(index, term)
             self._ensure(
@@ -262,9 +262,9 @@ class Invariants:
             )
 
     def _is_majority(self, member: Member, node_ids: Collection[int]) -> bool:
-        """Whether these nodes may decide for all, as far as this member knows the membership.
+        """Return whether the nodes form a quorum in the member's current or previously checked configuration.
 
-        An entry that was applied within the present step may have changed it.
+        An entry applied during the current step may have changed the configuration.
         """
         configurations = (member.configuration, self._configurations.get(member.name, member.configuration))
         return any(_has_majorities(configuration, node_ids) for configuration in configurations)
@@ -272,7 +272,7 @@ class Invariants:
     # Messages
 
     def sent(self, member: Member, message: Message) -> None:
-        """A node has sent a message: what it says must be on its disk."""
+        """Check an outgoing message: votes and acknowledged entries must be durable, and a term has one leader."""
         if message.kind is MessageKind.VOTE_RESPONSE and not message.reject:
             self._note_vote(member, message.term, message.receiver)
             self._supporters.setdefault((message.term, message.receiver), set()).add(member.node_id)
@@ -281,7 +281,7 @@ class Invariants:
         elif message.kind is MessageKind.APPEND_RESPONSE and not message.reject:
             held = member.disk.last_index
             self._ensure(
-                # With a later term on disk, the entry may have been replaced there since.
+                # If the disk has a later term, the entry may already have been overwritten.
                 message.index <= held or member.disk.hard_state.term > message.term,
                 "acknowledged means durable",
                 f"{member.name} acknowledges {message.index}, its disk ends at {held}",
@@ -313,13 +313,14 @@ class Invariants:
     # Disks
 
     def appended(self, member: Member, entries: Sequence[Entry], previous_term: int, state: HardState) -> None:
-        """Entries are on their way to a disk."""
+        """Check entries that a node is about to write to its log."""
         self._ensure(
             not member.disk.has_failed, "a failed disk is not written again", f"{member.name} writes to its log"
         )
         self._writers.add(member.name)
         if len(self._writers) == 1 and not self.committed_index and not member.disk.last_index:
-            # A crash took the founder's first write, which no node has seen. Another release writes other entries.
+            # A crash may have lost the first bootstrap write before any peer saw it. After an upgrade, the node writes
+            # different entries.
             self._entries.clear()
         for entry in entries:
             content = (previous_term, entry)
@@ -336,7 +337,7 @@ class Invariants:
         )
 
     def _ensure_one_change(self, member: Member, entries: Sequence[Entry]) -> None:
-        """A leader that writes a change of its own has applied those before it: it had when it proposed this one."""
+        """Check that a leader has applied all earlier membership changes before it writes a new one."""
         log = member.log if member.is_leader else None
         for entry in entries:
             if log is None or entry.kind is not EntryKind.CONF_CHANGE or entry.term != member.term:
@@ -350,7 +351,7 @@ class Invariants:
                 )
 
     def cut(self, member: Member, base: Base, state_directory: str | None) -> None:
-        """A log is about to begin after `base`, with the state in `state_directory` (None: as before)."""
+        """Check a log compaction up to `base`. `state_directory` names the new state, or is None if unchanged."""
         disk = member.disk
         self._ensure(not disk.has_failed, "a failed disk is not written again", f"{member.name} cuts its log")
         self._ensure_committed(member, *base)
@@ -371,7 +372,7 @@ class Invariants:
     # Applied entries
 
     def installs(self, member: Member, index: int, term: int, applied_index: int) -> None:
-        """A node replaces its state, which is at `applied_index`, by one at (index, term)."""
+        """Check a snapshot at (index, term) that replaces a node's state at `applied_index`."""
         self._ensure_committed(member, index, term)
         self._ensure(
             index > applied_index,
@@ -380,11 +381,11 @@ class Invariants:
         )
 
     def goes_on_from(self, member: Member, index: int) -> None:
-        """A node's state machine has a state at `index`: that of its disk when it starts, or that of a snapshot."""
+        """Record the index from which a state machine resumes, after a start or a snapshot."""
         self._positions[member.name] = index
 
     def has_state(self, member: Member, index: int, digest: int) -> None:
-        """A node's state at `index` has this digest."""
+        """Check that a node's state digest matches all others seen at `index`."""
         known = self._states.setdefault(index, digest)
         self._ensure(
             known == digest,
@@ -393,7 +394,7 @@ class Invariants:
         )
 
     def applied(self, member: Member, entries: Sequence[Entry], results: Sequence[Applied]) -> None:
-        """A node has applied entries, which led to these results."""
+        """Check the entries that a node has applied, and their results."""
         taken = 0
         for entry in entries:
             self._note_applied(member, entry)
@@ -422,7 +423,7 @@ class Invariants:
                 )
 
     def acknowledged(self, client_id: int, sequence: int) -> None:
-        """A client was told that its write is done."""
+        """Check that a write acknowledged to a client was applied."""
         self._ensure(
             (client_id, sequence) in self._effects,
             "acknowledged means applied",
@@ -430,7 +431,7 @@ class Invariants:
         )
 
     def was_read(self, member: Member, applied_index: int, committed_index: int) -> None:
-        """A node that has applied so much has answered a read, and so much was committed when it was asked."""
+        """Check that a read served at `applied_index` covers `committed_index`, the commit index at its start."""
         self._ensure(
             applied_index >= committed_index,
             "a read sees what was committed before",
@@ -456,7 +457,7 @@ class Invariants:
     # At the end
 
     def agree(self, replicas: Sequence[Replica]) -> None:
-        """All members have applied all of the log: they hold the same bytes, and the same entries as far as both do."""
+        """Check that caught-up replicas have identical states, and identical logs where the logs overlap."""
         for one, other in pairwise(replicas):
             self._ensure(
                 one.state == other.state,
@@ -471,7 +472,7 @@ class Invariants:
 
 
 def _has_majorities(configuration: Configuration, node_ids: Collection[int]) -> bool:
-    """Whether more than half of the voters are among these nodes; in a joint configuration, of the old ones, too."""
+    """Return whether the nodes are a majority of the voters and, if there are any, of the outgoing voters."""
     return all(
         2 * sum(voter in node_ids for voter in voters) > len(voters)
         for voters in (configuration.voters, configuration.outgoing)
@@ -482,5 +483,8 @@ def _has_majorities(configuration: Configuration, node_ids: Collection[int]) -> 
 _OF_A_LEADER = frozenset({MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT, MessageKind.TIMEOUT_NOW})
 
 _OF_A_DURABLE_TERM = frozenset({MessageKind.APPEND_RESPONSE, MessageKind.VOTE, MessageKind.VOTE_RESPONSE})
-"""Kinds that say that the sender's disk has their term. (A heartbeat may be answered before: after a crash in between
-no other leader can win that term, because the voters of this one have it on their disks.)"""
+"""Message kinds that imply that their term is durable on the sender.
+
+A node may respond to a heartbeat before persisting the term. Even if it then crashes, no other leader can win that
+term, because the votes for the current leader are durable.
+"""

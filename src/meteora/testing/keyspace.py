@@ -1,7 +1,7 @@
-"""A plain model of the keyspace with revisions: every revision is a dictionary of all keys.
+"""The reference model of the keyspace, in which every revision is a dictionary of all keys.
 
-The model does one thing after the other, on copies, and forgets nothing. So it is slow, and easy to believe. It shares
-with the product no more than the form of questions and answers.
+The model works sequentially on copies and keeps every revision, so it is slow but easy to verify. It shares little with
+the product beyond the request and result types.
 """
 
 import operator
@@ -24,7 +24,7 @@ from meteora.state.keyspace.transaction import (
 
 
 class Pair(NamedTuple):
-    """A key's value, and what is known of the key."""
+    """A key's value and metadata."""
 
     value: bytes
     mod_revision: int
@@ -34,7 +34,7 @@ class Pair(NamedTuple):
 
 
 Pairs = Mapping[bytes, Pair]
-"""All keys at one moment."""
+"""The whole keyspace at one point in time."""
 
 
 class Done(NamedTuple):
@@ -42,13 +42,13 @@ class Done(NamedTuple):
 
     effect: Effect
     changed_keys: Sequence[bytes]
-    """In the order of their changes."""
+    """The changed keys, in the order of the changes."""
     states: Sequence[Pairs]
-    """All keys before each operation that took place, and after the last."""
+    """The keyspace before each executed operation, and after the last."""
 
 
 class Change(NamedTuple):
-    """The change of a key by a revision; None where there was no such key."""
+    """The change to one key in a revision. `new` or `old` is None if the key is absent."""
 
     key: bytes
     new: Pair | None
@@ -56,13 +56,13 @@ class Change(NamedTuple):
 
 
 class Found(NamedTuple):
-    """The answer to a query."""
+    """The result of a query."""
 
     pairs: list[tuple[bytes, Pair]]
-    count: int  # type: ignore[assignment]  # hides tuple.count, which nobody asks of an answer
-    """All keys of the range, whatever the limit and the filters left out."""
+    count: int  # type: ignore[assignment]  # shadows tuple.count, which is unused
+    """Number of keys in the range, ignoring the limit and the filters."""
     has_more: bool
-    """Whether the limit left any out."""
+    """Whether the limit truncated the result."""
 
 
 _ABSENT: Final = Pair(b"", 0, 0, 0, 0)
@@ -87,16 +87,16 @@ class Model:
     """The keyspace at all revisions."""
 
     def __init__(self, leases: Iterable[int] = (), old: Mapping[bytes, bytes] | None = None) -> None:
-        """`old` has the keys that were there before there were revisions: the first one made them."""
+        """Create a model. `old` holds the keys that predate revisions, which all get revision 1."""
         self.history: dict[int, Pairs] = {1: {key: Pair(value, 1, 1, 1, 0) for key, value in (old or {}).items()}}
         self.changed_keys: dict[int, Sequence[bytes]] = {}
-        """By revision, in the order of the changes."""
+        """The keys that each revision changed, in order."""
         self.leases = set(leases)
         self.revision = 1
         self.compacted = 0
         """The oldest revision that can be read."""
         if old:
-            # No watch has reported the changes of the first revision.
+            # Revision 1 has no watch events, so it counts as compacted.
             self._add(self.history[1], ())
             self.compacted = 2
 
@@ -108,7 +108,7 @@ class Model:
     # Changes
 
     def transact(self, transaction: Transaction) -> Done | Refusal:
-        """Do a transaction, all of it or nothing."""
+        """Apply a transaction atomically, or return why it is rejected."""
         pairs = self.history[self.revision]
         operations = taken(transaction, pairs, [], self._deleted_at)
         refusals = [self._refusal_of_put(each, pairs) for each in operations if isinstance(each, Put)]
@@ -137,7 +137,7 @@ class Model:
         return Refusal.COMPACTED if 0 < read.revision < self.compacted else None
 
     def end_lease(self, lease: int) -> Effect:
-        """End a lease, and delete its keys in one revision."""
+        """Remove a lease, and delete its keys in one revision."""
         self.leases.remove(lease)
         attached = [key for key, pair in self.keys(b"", FROM_KEY).items() if pair.lease == lease]
         done = self.transact(Transaction((), tuple(map(Delete, attached)), ()))
@@ -145,14 +145,14 @@ class Model:
         return Effect(self.revision, (), len(done.changed_keys), ())
 
     def skip_to(self, revision: int) -> None:
-        """Go on at a later revision, with the same keys."""
+        """Advance to a later revision without changing any key."""
         if revision > self.revision:
             pairs = self.history[revision - 1] = self.history[self.revision]
             self.revision = revision - 1
             self._add(pairs, ())
 
     def compact(self, revision: int) -> Refusal | None:
-        """Make a revision the oldest one that can be read. The model remembers the others all the same."""
+        """Make `revision` the oldest readable revision. The model still keeps the older ones."""
         if revision > self.revision:
             return Refusal.FUTURE
         if revision <= self.compacted:
@@ -163,22 +163,22 @@ class Model:
     # Reads
 
     def keys(self, key: bytes, end: bytes, revision: int = 0) -> dict[bytes, Pair]:
-        """Return a range at a revision, in order; 0: the latest."""
+        """Return a sorted key range at a revision, where 0 means the latest."""
         return keys_in(self.history[revision or self.revision], key, end)
 
     def changes(self, revision: int) -> Iterator[Change]:
-        """Return what a revision did."""
+        """Return the changes that a revision made."""
         new, old = self.history[revision], self.history[revision - 1]
         return (Change(key, new.get(key), old.get(key)) for key in self.changed_keys[revision])
 
 
 def keys_in(pairs: Pairs, key: bytes, end: bytes) -> dict[bytes, Pair]:
-    """Return a range in order."""
+    """Return the pairs in a key range, sorted by key."""
     return {each: pairs[each] for each in sorted(pairs) if is_in_range(each, key, end)}
 
 
 def find(pairs: Pairs, query: Query) -> Found:
-    """Return the answer to a query, whatever revision it names, from all keys at that revision."""
+    """Evaluate a query on `pairs`, ignoring the query's revision."""
     in_range = keys_in(pairs, query.key, query.end)
     kept = [(key, pair) for key, pair in in_range.items() if _passes(pair, query)]
     kept.sort(key=lambda each: _rank(each, query.order), reverse=query.is_descending)
@@ -219,7 +219,7 @@ def _never_deleted(_key: bytes) -> int:
 def attempt(
     transaction: Transaction, pairs: Pairs, revision: int, deleted_at: Callable[[bytes], int] = _never_deleted
 ) -> Done:
-    """Return what a transaction does to all keys as they are at a revision, if nothing refuses it."""
+    """Compute a transaction's result on `pairs`, the keyspace at `revision`, assuming it is not rejected."""
     branches: list[bool] = []
     states = [pairs]
     changed_keys: list[bytes] = []
@@ -250,7 +250,7 @@ def attempt(
 def taken(
     transaction: Transaction, pairs: Pairs, branches: list[bool], deleted_at: Callable[[bytes], int] = _never_deleted
 ) -> list[Put | Delete | Read]:
-    """Return the operations that take place. All compares are of the keys before any of them."""
+    """Return the operations of the chosen branches. All compares see the keyspace before the transaction."""
     is_true = all(_is_true(compare, pairs, deleted_at) for compare in transaction.compares)
     branches.append(is_true)
     operations: list[Put | Delete | Read] = []
@@ -260,7 +260,7 @@ def taken(
 
 
 def _is_true(compare: Compare, pairs: Pairs, deleted_at: Callable[[bytes], int]) -> bool:
-    """Return whether all keys of the range are so; a range without keys is as a key that is not there."""
+    """Return whether a compare holds for all keys in its range. An empty range counts as an absent key."""
     if compare.target is Target.COUNT:
         return _HOLDS[compare.relation](len(keys_in(pairs, compare.key, compare.end)), compare.number)
     if compare.target is Target.LAST_CHANGE:

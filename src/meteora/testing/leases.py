@@ -1,9 +1,8 @@
-"""A story about leases: their owners come and go while things break, and no lease ends early, and none lives for ever.
+"""The lease scenario: under faults, no lease may expire early, and every abandoned lease must expire.
 
-Owners ask any machine, and a leader that is deposed and doesn't know it more often than chance would have it. Each
-answer promises that the lease lives for its whole time from the request on. Clocks may run too fast, and the promise is
-shorter by as much. Most renewals are routine, so nodes gather them. Groups of leases are revoked at once, so their
-entries share fsyncs.
+Owners send requests to random machines, with a bias toward stale leaders. Each response guarantees that the lease lasts
+for its full TTL from the time of the request, reduced by the maximum clock skew. Most renewals are routine, so nodes
+batch them. Groups of leases are revoked together, so their entries share fsyncs.
 """
 
 import asyncio
@@ -28,9 +27,9 @@ from meteora.testing.simulation import Story
 
 OWNERS: Final = 6
 GROUP: Final = 4
-"""Leases that are revoked together."""
+"""Number of leases that are revoked together."""
 TTLS: Final = (2, 3, 5, 10)
-"""Seconds to live."""
+"""Choices for a lease's TTL in seconds."""
 
 FAULTS: Final = (
     "kill",
@@ -51,28 +50,28 @@ FAULTS: Final = (
 )
 
 FAULT_SECONDS: Final = 3.0
-"""Between two faults, on average. With more of them there is mostly no leader, and no lease."""
+"""Mean seconds between faults. With more frequent faults, the cluster rarely has a leader to grant leases."""
 
 DEPOSED_SECONDS: Final = 4.0
-"""For which a leader is cut off, and between two such times."""
+"""Seconds that a leader stays partitioned, and seconds between two such partitions."""
 
 CALL_SECONDS: Final = 2.0
 POLL_SECONDS: Final = 0.02
 ASK_SECONDS: Final = 0.05
-"""Between two renewals by a leader that is deposed and doesn't know it: owners alone are rarely there in time."""
+"""Seconds between rounds of renewals at a stale leader. Regular owners rarely hit that short window."""
 TIMEOUT_SECONDS: Final = 30.0
-"""For a cluster without faults."""
+"""Seconds within which a healthy cluster must make progress."""
 
 T = TypeVar("T")
 
 
 def lease_story(seconds: float) -> Story:
-    """Return a story of so many seconds of faults."""
+    """Return the lease scenario with `seconds` of faults."""
 
     async def tell(cluster: Cluster) -> None:
         await all_vote(cluster)
         owners = Owners(cluster)
-        # The promises allow only for the cluster's skew.
+        # The TTL guarantees allow only for `cluster.clock_skew`.
         faults = [each for each in FAULTS if each != "change clock" or cluster.clock_skew >= CHANGED_CLOCK_SKEW]
         nemesis = Nemesis(cluster, faults, FAULT_SECONDS)
         await asyncio.gather(owners.run(seconds), nemesis.run_for(seconds), _depose(cluster, seconds))
@@ -84,8 +83,8 @@ def lease_story(seconds: float) -> Story:
 
 
 async def _depose(cluster: Cluster, seconds: float) -> None:
-    """Cut leaders off whose clocks are slow, so that they believe to lead long after others do."""
-    # Reads by the leader's lease rely on clocks that differ less.
+    """Repeatedly partition the leader and slow its clock, so that it steps down long after a new election."""
+    # Lease reads do not tolerate this much clock skew.
     end = 0.0 if cluster.lease_reads else cluster.loop.now + seconds
     while cluster.loop.now < end:
         await asyncio.sleep(DEPOSED_SECONDS)
@@ -99,7 +98,7 @@ async def _depose(cluster: Cluster, seconds: float) -> None:
 
 
 async def all_vote(cluster: Cluster) -> None:
-    """Wait until all machines have a vote."""
+    """Wait until all machines are voters."""
     await _until(lambda: len(_voters(cluster)) == len(cluster.machines), "the promotion of all learners", cluster)
 
 
@@ -119,22 +118,22 @@ async def _until(
 
 
 class Owners:
-    """Clients that own leases, and what they were promised."""
+    """Clients that own leases, and the lifetimes guaranteed to them."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._random = cluster.random
         self._is_over = False
         self._promised: dict[int, tuple[int, float]] = {}
-        """By lease: the index that granted it, and until when it must live."""
+        """For each lease, the index of its grant and the true time until which it must exist."""
         self._left: set[int] = set()
-        """Leases whose owners have gone once a deposed leader was asked."""
+        """Leases whose owners stop renewing them, because a renewal was sent to a stale leader."""
         self._apis = Apis(cluster)
         self.renewals = 0
-        """Renewals that were promised."""
+        """Number of acknowledged renewals of tracked leases."""
 
     async def run(self, seconds: float) -> None:
-        """Come and go for so long."""
+        """Grant, renew, abandon and revoke leases for `seconds`."""
         owners = [asyncio.ensure_future(self._own(number)) for number in range(OWNERS)]
         owners.append(asyncio.ensure_future(self._revoke_groups()))
         asking = asyncio.ensure_future(self._ask_old_leaders())
@@ -146,7 +145,7 @@ class Owners:
         await asyncio.gather(asking, *owners)
 
     def are_forgotten(self) -> bool:
-        """Return whether no machine knows a lease, or a key of one."""
+        """Return whether all machines are running, and none stores a lease or an attached key."""
         self._look()
         prefixes = (LEASES, ATTACHED, LATEST + b"owned")
         machines = self._cluster.running()
@@ -155,7 +154,7 @@ class Owners:
         )
 
     def _look(self) -> None:
-        """Raise `Violation` if a lease has ended that must live."""
+        """Raise `Violation` if a lease has expired early."""
         now = self._cluster.loop.now
         self._promised = {lease: promise for lease, promise in self._promised.items() if promise[1] > now}
         for machine in self._cluster.running():
@@ -172,12 +171,12 @@ class Owners:
                 await asyncio.gather(*map(self._renew_soon, self._promised))
 
     async def _renew_soon(self, lease: int) -> None:
-        """Renew after a pause, so that a node gathers the renewal behind another one."""
+        """Renew after a short random delay, so that a node queues the renewal behind another one."""
         await asyncio.sleep(self._random.uniform(0, ASK_SECONDS))
         await self._renew(lease)
 
     def _leaders(self) -> list[Machine]:
-        """Return all machines that believe to lead, the oldest leader first."""
+        """Return all machines that consider themselves the leader, lowest term first."""
         leaders = [machine for machine in self._cluster.running() if machine.is_leader]
         return sorted(leaders, key=lambda each: each.term)
 
@@ -231,7 +230,7 @@ class Owners:
             self._ensure_over(lease)
 
     async def _renew(self, lease: int) -> bool:
-        """Return whether there may still be such a lease."""
+        """Renew a lease, and return whether it may still exist."""
         sent_at = self._cluster.loop.now
         is_routine = self._random.random() < 0.8
         newest_term = max((leader.term for leader in self._leaders()), default=0)
@@ -239,7 +238,7 @@ class Owners:
         async def renew(machine: Machine) -> int:
             ttl_seconds = await self._apis.of(machine).leases.renew(lease, _soon(), is_routine=is_routine)
             if ttl_seconds and machine.is_leader and machine.term < newest_term:
-                # An error of this process alone would end as a request without an answer.
+                # An ordinary exception in this process would only look like a lost response.
                 what = f"a leader of term {machine.term} renewed a lease in term {newest_term}"
                 self._cluster.invariants.fail("leases live as promised", what)
             return ttl_seconds
@@ -257,13 +256,13 @@ class Owners:
         return sent_at + ttl_seconds / (1 + self._cluster.clock_skew)
 
     def _ensure_over(self, lease: int) -> None:
-        """Raise `Violation` if a lease must live that is said to have ended."""
+        """Raise `Violation` if a lease that was reported as expired must still exist."""
         _, until = self._promised.get(lease, (0, 0.0))
         if until > self._cluster.loop.now:
             raise Violation(f"leases live as promised: {lease} was reported as expired too early")
 
     async def _ask(self, serve: Callable[[Machine], Awaitable[T]]) -> T | None:
-        """Return what a machine answers; None if it doesn't."""
+        """Call a machine, preferring a stale leader. Return the result, or None if the call fails."""
         cluster = self._cluster
         leaders = self._leaders()
         machine = self._random.choice(list(cluster.machines.values()))
@@ -276,7 +275,7 @@ class Owners:
 
 
 async def _attach_and_revoke(leases: list[int], machine: Machine) -> list[int]:
-    """Give each lease a key, and revoke it, all in one turn. Return the leases that this has ended."""
+    """Attach a key to each lease and revoke it, all in one loop iteration. Return the revoked leases."""
     keyspace = node_of(machine).keyspace
 
     async def end(lease: int) -> bool:

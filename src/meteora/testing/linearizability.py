@@ -1,23 +1,23 @@
-"""Whether a history could have happened on one copy of the data, one operation at a time.
+"""A linearizability checker for histories of gets, puts and deletes.
 
-A history is linearizable if every operation can be given an instant between its call and its return such that, done in
-the order of these instants, each returns what it returned (Herlihy and Wing, 1990). Keys are independent of one
-another, so each is checked alone.
+A history is linearizable if each operation can be assigned an instant between its call and its return, such that
+sequential execution in that order gives the observed results (Herlihy and Wing, 1990). Keys are independent, so each is
+checked separately.
 
-The search is that of Wing and Gong (1993) with Lowe's memory (2017): do any operation that was called before the first
-return that is still ahead; at a dead end go back and try another; never look twice at the same state. Three rules lose
-no order, and keep dozens of overlapping operations from taking exponential time:
+The search follows Wing and Gong (1993), with Lowe's memoization (2017). It linearizes any operation that was called
+before the earliest pending return, backtracks at a dead end, and never visits a state twice. Three safe pruning rules
+keep dozens of overlapping operations from taking exponential time:
 
-- A get that fits the value is done at once.
-- Puts whose values no get reads are done just before the next write.
-- Of several writes of one value, the one that returns first is done first.
+- A get that matches the current value is linearized immediately.
+- Puts whose values no get reads are linearized just before the next write.
+- Among writes of the same value, the first to return is linearized first.
 
-A write whose outcome is unknown may be done at any time after its call; done at the very end it has no effect on
-anybody, so nothing else is needed for "never". Of these there are many, and the search would try them everywhere:
+A write with an unknown outcome may take effect at any time after its call. Placing it last is equivalent to never
+applying it. Such writes are common, so two more rules avoid trying them at every position:
 
-- If nobody has read what it left behind, it comes last, and is left out.
-- Else it need not be done before such a read is next: nothing that was done between the two could have seen it. It is
-  done together with that read (`_Late`). Of several that leave the same behind the one that was called first will do.
+- If no get reads the write's value, the write is placed last and ignored.
+- Otherwise the write is deferred until just before such a get (`_Late`), because no operation in between could have
+  seen it. Among such writes of the same value, it suffices to try the one called first.
 """
 
 from collections.abc import Iterator, Sequence
@@ -31,14 +31,14 @@ Value = bytes | None
 
 
 class _State(NamedTuple):
-    """A point of the search. Operations are numbered in the order of their calls."""
+    """A search state. Operations are numbered in call order."""
 
     called: int
-    """The number of operations that are done or pending."""
+    """The number of operations that are linearized or pending."""
     pending: tuple[int, ...]
-    """The operations that may be done next."""
+    """The operations that may be linearized next."""
     used: int
-    """The writes of unknown outcome that are done, as bits."""
+    """A bit set of the linearized writes with an unknown outcome."""
     value: Value
 
 
@@ -50,7 +50,7 @@ class Verdict:
     key: bytes | None = None
     """The first key whose operations can't be ordered."""
     stuck: tuple[Operation, ...] = ()
-    """Of that key, the operations that could not be ordered in the attempt that came furthest."""
+    """The operations on that key that remained unordered where the search got furthest."""
 
     def __str__(self) -> str:
         if self.is_linearizable:
@@ -60,7 +60,7 @@ class Verdict:
 
 
 def check_history(history: History) -> Verdict:
-    """The verdict on all keys."""
+    """Check whether a history is linearizable, key by key."""
     for key, operations in history.by_key():
         verdict = check_key(operations)
         if not verdict.is_linearizable:
@@ -69,7 +69,7 @@ def check_history(history: History) -> Verdict:
 
 
 def check_key(operations: Sequence[Operation]) -> Verdict:
-    """The verdict on the operations of one key, which begins absent."""
+    """Check whether the operations on one initially absent key are linearizable."""
     search = _Search(operations)
     furthest = search.after_gets(_State(0, (), 0, None))
     seen, stack = {furthest}, [furthest]
@@ -86,7 +86,7 @@ def check_key(operations: Sequence[Operation]) -> Verdict:
 
 
 class _Search:
-    """The steps from one state to the next."""
+    """The transitions between search states."""
 
     def __init__(self, operations: Sequence[Operation]) -> None:
         self.known = sorted((each for each in operations if not _is_late(each)), key=lambda each: each.called_at)
@@ -94,7 +94,7 @@ class _Search:
         self._read = {each.value for each in self.known if each.kind is OperationKind.GET}
 
     def after_gets(self, state: _State) -> _State:
-        """Return the state after all gets that fit its value. Operations overlap if they share an instant."""
+        """Return the state after all gets that match its value. Operations overlap if they share an instant."""
         known, called, pending = self.known, state.called, list(state.pending)
         while True:
             pending = [n for n in pending if known[n].kind is not OperationKind.GET or known[n].value != state.value]
@@ -105,7 +105,7 @@ class _Search:
             called += 1
 
     def after_writes(self, state: _State) -> Iterator[_State]:
-        """Yield the state after each write that may be next, the most urgent first."""
+        """Yield the state after each possible next write, earliest return first."""
         by_return = sorted(state.pending, key=lambda number: self.known[number].returned_at)
         writes = {n: _left_by(self.known[n]) for n in by_return if self.known[n].kind is not OperationKind.GET}
         rest = tuple(n for n in state.pending if n not in writes or writes[n] in self._read)
@@ -120,17 +120,17 @@ class _Search:
 
 
 class _Late:
-    """The writes of unknown outcome, which are done only when a read needs them."""
+    """The writes with an unknown outcome, which are linearized only when a read needs them."""
 
     def __init__(self, operations: Sequence[Operation]) -> None:
         late = [each for each in operations if _is_late(each) and each.kind is not OperationKind.GET]
         self._by_value: dict[Value, list[tuple[int, float]]] = {}
-        """By what they leave behind: number and time of the call, the earliest first."""
+        """For each resulting value, the number and call time of its writes, earliest first."""
         for number, each in enumerate(sorted(late, key=lambda each: each.called_at)):
             self._by_value.setdefault(_left_by(each), []).append((number, each.called_at))
 
     def find(self, value: Value, used: int, until: float) -> int | None:
-        """The number of one that leaves this value behind, is not used, and was called by then."""
+        """Return the number of the earliest unused write of `value` called no later than `until`, or None."""
         for number, called_at in self._by_value.get(value, ()):
             if not used >> number & 1:
                 return number if called_at <= until else None
@@ -138,7 +138,7 @@ class _Late:
 
 
 def _is_late(operation: Operation) -> bool:
-    """Whether its outcome is unknown."""
+    """Return whether the operation's outcome is unknown."""
     return operation.returned_at == inf
 
 

@@ -1,7 +1,7 @@
-"""Stories about locks: holders come and go while things break, and never more of them hold than a lock allows.
+"""The lock scenarios: under faults, a lock must never have more holders than it allows.
 
-Each holder is a real client in a process of its own, which is paused and cut off like the nodes. It counts up a number
-by the lock's own writes. An observer watches the number, and must see each value once.
+Each holder is a real client in its own process, which is paused and partitioned like the nodes. Holders increment a
+counter with writes that the lock guards. An observer watches the counter, and must see each value exactly once.
 """
 
 import asyncio
@@ -26,28 +26,28 @@ from meteora.testing.simulation import Story
 
 HOLDERS: Final = 4
 TTLS: Final = (2, 3, 5)
-"""Seconds to live."""
+"""Choices for a lock's TTL in seconds."""
 
 MAX_SKEW: Final = 0.04
-"""How much faster or slower than true time clocks may run: what the client keeps as a margin allows for this."""
+"""Maximum deviation of clock rates from true time, as a fraction. The client's safety margin covers it."""
 
 FAULT_SECONDS: Final = 3.0
-"""Between two faults of nodes, on average: clients have to get on with their work."""
+"""Mean seconds between node faults: long enough for clients to make progress."""
 
 NUMBER: Final = "number"
-"""The key of the number, and of the fence of the holder that has set it."""
+"""The key that stores the counter and the fencing token of its last writer."""
 END: Final = b"end"
 TIMEOUT_SECONDS: Final = 60.0
-"""For a cluster without faults."""
+"""Seconds within which a healthy cluster must make progress."""
 
 WAIT_SECONDS: Final = 20.0
-"""For the answer of the Lock service."""
+"""Timeout in seconds for a call to the Lock service."""
 
 PLACES: Final = 2
 """The limit of the semaphore."""
 
 Kind = Literal["lock", "lock service", "semaphore", "read-write lock"]
-"""In a story of the lock service, the clients take turns with that service and with their own locks."""
+"""The kind of lock under test. With "lock service", clients mix that service with client-side locks."""
 
 LOCK: Final = Method("/v3lockpb.Lock/Lock", "lock", lock_pb2.LockRequest, lock_pb2.LockResponse)
 
@@ -60,7 +60,7 @@ RULES: Final = {
 
 
 def lock_story(seconds: float, kind: Kind = "lock") -> Story:
-    """Return a story of so many seconds of faults."""
+    """Return a lock scenario with `seconds` of faults."""
 
     async def tell(cluster: Cluster) -> None:
         cluster.clock_skew = min(cluster.clock_skew, MAX_SKEW)
@@ -77,7 +77,7 @@ def lock_story(seconds: float, kind: Kind = "lock") -> Story:
 
 @asynccontextmanager
 async def by_lock_service(client: SimulatedClient, machine: Machine, ttl_seconds: float) -> AsyncIterator[AsyncLock]:
-    """Hold the lock by one call of a machine's Lock service. Raises `RequestError`."""
+    """Acquire the lock with one call to a machine's Lock service. Raises `RequestError`."""
     calls = client._calls  # noqa: SLF001  the client has no method for this service
     async with client.lease(ttl_seconds=ttl_seconds) as lease:
         request = lock_pb2.LockRequest(name=b"lock", lease=lease.lease_id)
@@ -93,12 +93,12 @@ async def _put_end(client: SimulatedClient) -> None:
     try:
         await client.put(NUMBER, END)
     except OutcomeUnknown:
-        # In a crowd, the cluster can't tell whether it has applied a new client's lost attempt.
+        # After session evictions, the cluster can't tell whether it applied a new client's lost attempt.
         await client.put(NUMBER, END)
 
 
 class Holders:
-    """Clients that want the same lock, and what they have done with it."""
+    """Clients that contend for one lock, and the checks on them."""
 
     def __init__(self, cluster: Cluster, kind: Kind = "lock") -> None:
         self._cluster = cluster
@@ -107,9 +107,9 @@ class Holders:
         self._apis = Apis(cluster)
         self._processes = [new_client_process(cluster, f"holder {number}") for number in range(HOLDERS)]
         self._inside: dict[Process, AsyncLock] = {}
-        """The locks of those that are in their blocks."""
+        """The lock of each process that is in its critical section."""
         self._readers: set[Process] = set()
-        """Those that want a read lock, or have one."""
+        """The processes whose latest request was for a read lock."""
         self._is_over = False
         self._violation = ""
         self._observer = new_client_process(cluster, "observer")
@@ -120,11 +120,11 @@ class Holders:
         self._is_watching = asyncio.Event()
 
     async def begin(self) -> None:
-        """Wait until the observer watches."""
+        """Wait until the observer's watch is established."""
         await self._is_watching.wait()
 
     async def run(self, seconds: float) -> None:
-        """Break the clients for so long."""
+        """Inject client faults for `seconds`, while checking the number of holders."""
         await break_clients(self._cluster, [*self._processes, self._observer], seconds, self._look)
 
     def _look(self) -> None:
@@ -138,7 +138,7 @@ class Holders:
             self._cluster.trace(self._violation)
 
     async def finish(self) -> None:
-        """Have each client get the lock once more, and the observer see all that was written."""
+        """Wait until each client has acquired the lock once more, and the observer has seen all writes."""
         self._is_over = True
         end = self._cluster.loop.now + TIMEOUT_SECONDS
         while not all(task.done() for task in self._tasks):
@@ -152,7 +152,7 @@ class Holders:
         if self._violation:
             raise Violation(self._violation)
 
-    # In the processes of the clients
+    # Methods that run in the client processes
 
     def _hold(self, process: Process) -> Callable[[SimulatedClient], Awaitable[None]]:
         async def hold(client: SimulatedClient) -> None:
@@ -165,7 +165,7 @@ class Holders:
                 except LockLost:
                     is_last = False
                 except RequestError:
-                    # No node has answered yet.
+                    # The cluster is unavailable, so retry.
                     is_last = False
                     await asyncio.sleep(1)
 
@@ -195,7 +195,7 @@ class Holders:
             del self._inside[process]
 
     async def _observe(self, client: SimulatedClient) -> None:
-        """Watch the number until it ends."""
+        """Check each change of the counter until its value is `END`."""
         number = fence = 0
         async with client.watch(NUMBER) as changes:
             self._is_watching.set()

@@ -1,10 +1,9 @@
-"""The files of a simulated raft log, block by block.
+"""A block-level model of the Raft log's files.
 
-A process sees all that was written. A loss of power leaves less: of the blocks that were written
-since the last sync, any may be there and any may be missing. After a sync that failed, the system takes blocks for
-clean that the disk never got: the next sync does not write them.
+A process reads all written data. A power loss keeps an arbitrary subset of the blocks written since the last sync.
+After a failed sync, the kernel marks unwritten blocks as clean, so the next sync skips them.
 
-A rename or a removal is durable only after the fsync of the directory.
+A rename or a removal is durable only after an fsync of the directory.
 """
 
 from collections.abc import Callable, Collection
@@ -17,10 +16,10 @@ from meteora.storage.segment_files import SegmentFile, SegmentFolder
 
 
 class Hooks(NamedTuple):
-    """Functions that are called at each step of what is done to the files. All but the last may raise."""
+    """Callbacks around each file operation, which may raise to inject a fault."""
 
     before_change: Callable[[], object] = lambda: None
-    """Before a file is made, removed, or gets another number."""
+    """Called before a file is created, removed or renamed."""
     before_names_sync: Callable[[], object] = lambda: None
     before_write: Callable[[], object] = lambda: None
     before_sync: Callable[["BlockFile"], object] = lambda _: None
@@ -28,19 +27,19 @@ class Hooks(NamedTuple):
 
 
 class BlockFile(SegmentFile):
-    """One file."""
+    """An in-memory segment file that tracks which blocks are durable."""
 
     __slots__ = ("_dirty", "_durable", "_hooks", "content")
 
     def __init__(self, size_bytes: int, hooks: Hooks) -> None:
-        """Make a durable file of zeros."""
+        """Create a durable, zero-filled file."""
         self.size_bytes = size_bytes
         self.direct = None
         self._hooks = hooks
         self.content = bytearray(size_bytes)
         """Content as a process reads it."""
         self._durable = bytearray(size_bytes)
-        """Content as the disk has it."""
+        """The content on disk."""
         self._dirty: set[int] = set()
         """Offsets of the blocks that the next sync writes."""
 
@@ -51,26 +50,26 @@ class BlockFile(SegmentFile):
         return copy
 
     def read(self, offset: int, size_bytes: int) -> bytes:
-        """As `SegmentFile`."""
+        """Read bytes, including unsynced data."""
         return bytes(self.content[offset : offset + size_bytes])
 
     def write(self, offset: int, data: bytes) -> None:
-        """As `SegmentFile`."""
+        """Write bytes, and mark their blocks as dirty."""
         self._hooks.before_write()
         self.content[offset : offset + len(data)] = data
         self._dirty.update(range(offset, offset + len(data), BLOCK_BYTES))
 
     def sync(self) -> None:
-        """As `SegmentFile`."""
+        """Make all dirty blocks durable."""
         self._hooks.before_sync(self)
         self._keep(self._dirty)
         self._hooks.synced()
 
     def open_direct(self) -> None:
-        """As `SegmentFile` on a system without direct writes."""
+        """Do nothing, as on a system without direct I/O."""
 
     def keep_some(self, random: Random) -> None:
-        """Let the disk have any of the blocks that it has not yet, and forget the others."""
+        """Persist a random subset of the dirty blocks, and mark all blocks as clean."""
         self._keep(random.sample(sorted(self._dirty), random.randint(0, len(self._dirty))))
 
     def _keep(self, blocks: Collection[int]) -> None:
@@ -79,27 +78,27 @@ class BlockFile(SegmentFile):
         self._dirty.clear()
 
     def lose_power(self, random: Random) -> None:
-        """Lose some of the blocks that were not synced, or none."""
+        """Discard a random subset of the unsynced blocks."""
         self.keep_some(random)
         self.content[:] = self._durable
 
     def close(self) -> None:
-        """As `SegmentFile`: the file stays."""
+        """Do nothing: the content must outlive the process."""
 
 
 class BlockFolder(SegmentFolder):
     """The files of one log. They outlive processes."""
 
-    def __init__(self, path: Path, hooks: Hooks = Hooks()) -> None:  # noqa: B008  it can't change
-        """`path` is only a name."""
+    def __init__(self, path: Path, hooks: Hooks = Hooks()) -> None:  # noqa: B008  immutable
+        """Create an empty in-memory folder. `path` is used only to name the files."""
         super().__init__(path)
         self._hooks = hooks
         self.files: dict[Path, BlockFile] = {}
-        """The files as a process finds them."""
+        """The files as a process sees them."""
         self._durable: dict[Path, BlockFile] = {}
         """The files at the last fsync of the directory."""
         self._changes: list[tuple[BlockFile, Path | None]] = []
-        """The files that were renamed since then, with their new names; None for a removal."""
+        """The files renamed or removed since the last directory fsync, each with its new name or None."""
 
     def copy_from(self, other: "BlockFolder") -> None:
         """Fill this empty folder with durable copies of another one's files."""
@@ -108,20 +107,20 @@ class BlockFolder(SegmentFolder):
         self._durable = dict(self.files)
 
     def numbers(self) -> list[int]:
-        """As `SegmentFolder`."""
+        """Return the segment numbers in ascending order."""
         return sorted(int(path.stem, 16) for path in self.files if path.suffix == ".segment")
 
     def open(self, number: int) -> BlockFile:
-        """As `SegmentFolder`."""
+        """Return the segment file with this number."""
         return self.files[self._file(number)]
 
     def fill(self, size_bytes: int) -> bool:
-        """As `SegmentFolder`."""
+        """Preallocate a zero-filled file in one step, and return True."""
         self._create(self._filled, size_bytes)
         return True
 
     def remove(self, number: int) -> None:
-        """As `SegmentFolder`."""
+        """Remove a segment file. A power loss may undo this until the directory is fsynced."""
         self._hooks.before_change()
         self._changes.append((self.files.pop(self._file(number)), None))
 
@@ -140,7 +139,7 @@ class BlockFolder(SegmentFolder):
         self._changes.clear()
 
     def lose_power(self, random: Random) -> None:
-        """Lose any of the renames, removals and blocks that were not synced."""
+        """Discard a random subset of the unsynced renames, removals and blocks."""
         for file, target in self._changes:
             if random.random() < 0.5:
                 self._durable = {path: each for path, each in self._durable.items() if each is not file}

@@ -1,4 +1,4 @@
-"""The users of a run with auth, and the logins of clients of etcd's API."""
+"""Users, etcd API logins and authentication checks for runs with auth enabled."""
 
 import asyncio
 from typing import Any, Final, cast
@@ -20,11 +20,11 @@ from meteora.testing.invariants import Violation
 from meteora.testing.requests import ALL
 
 USER: Final = "user"
-"""The name of a user who is not root, and of its role, which has all keys."""
+"""The name of a non-root user and of its role, which can read and write all keys."""
 
 READER: Final = "read"
 WRITER: Final = "write"
-"""Two more users and their roles, named for their only access to all keys."""
+"""The names of the read-only and the write-only user, and of their roles. Both roles cover all keys."""
 
 PASSWORD: Final = "simulated"
 CALL_SECONDS: Final = 3.0
@@ -65,7 +65,7 @@ class EtcdLogin:
 
 
 async def read_at_new_members(apis: Apis) -> None:
-    """Read without a login at each member that joins from now on, until it asks for one. Auth must be enabled."""
+    """Check that each new member serves no unauthenticated read before it demands a login. Requires auth."""
     loop = apis.cluster.loop
     pool = SimulatedPool(apis, loop.outside, cluster_id=lambda: apis.cluster.cluster_id)
     known = {machine.name for machine in apis.cluster.machines.values()}
@@ -106,7 +106,7 @@ async def check_stale_password(apis: Apis) -> None:
 
 
 async def check_tokens(apis: Apis) -> None:
-    """Raise `Violation` unless a used token lives on all nodes, and an unused one ends. Needs a healthy cluster."""
+    """Check that a token in use stays valid across nodes, and an unused one expires. Needs a healthy cluster."""
     cluster = apis.cluster
     pool = SimulatedPool(apis, cluster.loop.outside)
     used, unused = EtcdLogin(pool), EtcdLogin(pool)

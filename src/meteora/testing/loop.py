@@ -1,16 +1,16 @@
-"""An asyncio event loop on virtual time, for many simulated processes in one thread.
+"""An asyncio event loop on virtual time, which runs many simulated processes in one thread.
 
 Rules:
 
-- Nothing waits. When there is nothing left to run now, the clock jumps to the next timer. The same calls in the same
-  order give the same run, byte for byte.
-- Every callback belongs to the process in whose context it was made, and so do the tasks and timers that come of it.
-  A paused process keeps its callbacks until it is resumed; a killed one loses them.
-- Each process has a clock of its own, with its own origin and rate; `time()` is that of the process that asks. The
-  clock can jump ahead, and it stands still while the machine is suspended. Timers follow it.
+- The loop never sleeps. When no callback is ready, the clock jumps to the next timer. The same calls in the same order
+  produce an identical run.
+- Every callback belongs to the process in whose context it was scheduled, as do the tasks and timers that it creates. A
+  paused process defers its callbacks until it resumes, and a killed process never runs them.
+- "True time" is the global virtual time. Each process also has a local clock with its own origin and rate, which
+  `time()` and timers use. A local clock can jump ahead, and it stops while the machine is suspended.
 
-A loop that has nothing to run and nothing to wait for is deadlocked, and one whose clock stands still for too many
-steps is in a livelock: both are failures of what is simulated.
+A loop without callbacks or timers is deadlocked. A loop that runs too many steps without advancing the clock is
+livelocked. Both are failures of the simulated system.
 """
 
 import asyncio
@@ -28,21 +28,21 @@ from contextvars import Context, ContextVar, copy_context
 from typing import Any, TypeVar, TypeVarTuple
 
 MAX_STEPS_AT_ONE_INSTANT = 100_000
-"""Callbacks that may run without the clock moving: far above what any honest burst needs."""
+"""Maximum number of callbacks before the clock must advance. This is far above any legitimate burst."""
 
 _BY_TRUE_TIME = -math.inf
-"""When a timer is due that no clock of a process has to do with."""
+"""The `when` value that marks a timer as running on true time, independent of process clocks."""
 
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 
 
 class Deadlock(Exception):
-    """Nothing can ever run again, or nothing but the same instant ever will."""
+    """A deadlock or livelock: no callback can ever run again, or virtual time no longer advances."""
 
 
 class Process:
-    """A simulated process: what can be paused, resumed and killed, and has a clock."""
+    """A simulated process with its own clock. It can be paused, resumed and killed."""
 
     __slots__ = (
         "_held",
@@ -67,9 +67,9 @@ class Process:
         self.is_paused = False
         self.is_dead = False
         self.clock_rate = clock_rate
-        """Seconds of its own for each true one."""
+        """Local seconds per true second."""
         self.suspended_seconds = 0.0
-        """Seconds of its own that its clock has missed while the machine was suspended."""
+        """Local seconds that the clock missed while the machine was suspended."""
         self._local_base, self._true_base = clock_base, loop.now
         self._held: list[Handle] = []
         self.context = copy_context()
@@ -79,19 +79,19 @@ class Process:
         return self.name
 
     def local_time(self) -> float:
-        """Return the time of its clock in seconds."""
+        """Return the time on the process's clock, in seconds."""
         return self._local_base + (self._loop.now - self._true_base) * self.clock_rate
 
     def true_time(self, local_time: float) -> float:
-        """When its clock will show `local_time`, at its present rate."""
+        """Convert a local time to true time, at the current clock rate."""
         return self._true_base + (local_time - self._local_base) / self.clock_rate
 
     def set_clock_rate(self, rate: float) -> None:
-        """From now on the clock runs at this rate; it doesn't jump."""
+        """Change the clock rate without changing the current local time."""
         self._set_clock(self.local_time(), rate)
 
     def jump(self, seconds: float) -> None:
-        """Put the clock ahead: timers that are due by then fire at once."""
+        """Move the clock forward. Timers that become due fire immediately."""
         self._set_clock(self.local_time() + seconds, self.clock_rate)
 
     def _set_clock(self, local_time: float, rate: float) -> None:
@@ -99,29 +99,29 @@ class Process:
         self._loop.set_timers_again(self)
 
     def wake_up(self, seconds: float) -> None:
-        """Resume a process that was paused so many true seconds ago, with its machine: its clock stood still."""
+        """Resume after a machine suspension of `seconds` of true time, during which the clock was stopped."""
         missed_seconds = seconds * self.clock_rate
         self.suspended_seconds += missed_seconds
         self._set_clock(self.local_time() - missed_seconds, self.clock_rate)
         self.resume()
 
     def pause(self) -> None:
-        """As SIGSTOP: nothing of it runs until `resume`."""
+        """Pause the process until `resume`, like SIGSTOP."""
         self.is_paused = True
 
     def resume(self) -> None:
-        """As SIGCONT: what came up meanwhile runs now, in order."""
+        """Resume the process, like SIGCONT. Deferred callbacks run in order."""
         self.is_paused = False
         held, self._held = self._held, []
         for handle in held:
             self._loop.run_when_due(self, handle)
 
     def kill(self) -> None:
-        """As SIGKILL: nothing of it ever runs again."""
+        """Stop the process permanently, like SIGKILL."""
         self.is_dead = True
 
     def hold(self, handle: Handle) -> None:
-        """Keep a callback: of a paused process until it goes on, of a dead one so that no destructor runs in it."""
+        """Defer a callback until `resume`. A dead process keeps its callbacks so that no destructor runs."""
         self._held.append(handle)
 
 
@@ -142,10 +142,10 @@ class SimulatedLoop(AbstractEventLoop):
         self._timers: list[tuple[float, int, Process, TimerHandle]] = []
         self._timer_count = 0
         self.outside = Process(self, "outside", 0.0, 1.0)
-        """For what is no process of its own: the network, the faults, the observers."""
+        """The process for code outside the nodes and clients: the network, faults and observers."""
 
     def new_process(self, name: str, clock_base: float = 0.0, clock_rate: float = 1.0) -> Process:
-        """A process whose clock shows `clock_base` now."""
+        """Create a process whose clock starts at `clock_base`."""
         return Process(self, name, clock_base, clock_rate)
 
     def wall_clock(self) -> float:
@@ -155,8 +155,8 @@ class SimulatedLoop(AbstractEventLoop):
     # Running
 
     def run_until_complete(self, future: Generator[Any, None, T] | Awaitable[T]) -> T:
-        """Run until the future is done; its result. Raises `Deadlock`, and what an observer or a callback raises."""
-        asyncio._set_running_loop(self)  # noqa: SLF001  how every event loop says that it runs
+        """Run until the future is done, and return its result. Raises `Deadlock` or any error from a callback."""
+        asyncio._set_running_loop(self)  # noqa: SLF001  every event loop registers this way
         try:
             goal: Future[T] = self.outside.context.run(asyncio.ensure_future, future, loop=self)  # type: ignore[arg-type]
             self._run_until(goal)
@@ -166,7 +166,7 @@ class SimulatedLoop(AbstractEventLoop):
 
     @contextmanager
     def set_aside(self) -> Iterator[None]:
-        """Let a block within one step run event loops of its own."""
+        """Unregister this loop within the block, so that the block can run other event loops."""
         task = asyncio.current_task()
         assert task is not None
         asyncio._leave_task(self, task)  # noqa: SLF001  since Python 3.14 a thread has one current task for all loops
@@ -187,7 +187,7 @@ class SimulatedLoop(AbstractEventLoop):
             if process.is_paused or process.is_dead:
                 process.hold(handle)
             elif not handle.cancelled():
-                # The handles are processed as by every event loop, except that an error in a callback ends the run.
+                # Unlike in a standard event loop, an exception in a callback ends the run.
                 self._step(process, handle._context, handle._callback, handle._args)  # type: ignore[attr-defined]  # noqa: SLF001
 
     def _step(
@@ -216,13 +216,13 @@ class SimulatedLoop(AbstractEventLoop):
     # Methods that asyncio needs
 
     def time(self) -> float:
-        """The clock of the process that asks."""
+        """Return the local time of the calling process."""
         return _current.get(self.outside).local_time()
 
     def call_soon(
         self, callback: Callable[[*Arguments], object], *args: *Arguments, context: Context | None = None
     ) -> Handle:
-        """As asyncio's, in the process of `context`, or of the caller."""
+        """Schedule a callback in the process of `context`, or by default in the caller's process."""
         if context is None:
             context = copy_context()
         handle = Handle(callback, args, self, context)
@@ -230,14 +230,14 @@ class SimulatedLoop(AbstractEventLoop):
         return handle
 
     def run_when_due(self, process: Process, handle: Handle) -> None:
-        """Put back a callback that was held. It may be a timer whose time has not come by the clock of the process."""
+        """Requeue a deferred callback. A timer that is not due on the process's clock is rescheduled."""
         if isinstance(handle, TimerHandle) and handle.when() > process.local_time():
             self._set_timer(process.true_time(handle.when()), process, handle)
         else:
             self._ready.append((process, handle))
 
     def set_timers_again(self, process: Process) -> None:
-        """Have the timers of a process fire by its clock, which was set."""
+        """Reschedule a process's timers after its clock has changed."""
         self._timers = [
             (process.true_time(handle.when()), number, process, handle)
             if owner is process and handle.when() != _BY_TRUE_TIME
@@ -249,7 +249,7 @@ class SimulatedLoop(AbstractEventLoop):
     def call_later(
         self, delay: float, callback: Callable[[*Arguments], object], *args: *Arguments, context: Context | None = None
     ) -> TimerHandle:
-        """As asyncio's; the delay is measured by the clock of the process."""
+        """Schedule a callback after `delay` seconds on the process's clock."""
         context = copy_context() if context is None else context
         process = context.get(_current, self.outside)
         return self.call_at(process.local_time() + delay, callback, *args, context=context)
@@ -257,7 +257,7 @@ class SimulatedLoop(AbstractEventLoop):
     def call_at(
         self, when: float, callback: Callable[[*Arguments], object], *args: *Arguments, context: Context | None = None
     ) -> TimerHandle:
-        """As asyncio's; `when` is by the clock of the process."""
+        """Schedule a callback at the time `when` on the process's clock."""
         context = copy_context() if context is None else context
         process = context.get(_current, self.outside)
         handle = TimerHandle(when, callback, args, self, context)
@@ -275,7 +275,7 @@ class SimulatedLoop(AbstractEventLoop):
             self._ready.append((process, Handle(callback, args, self, process.context)))
 
     def run_in(self, process: Process, callback: Callable[[*Arguments], object], *args: *Arguments) -> None:
-        """Run a callback in another process now, as a step of its own; once it goes on, if it is paused."""
+        """Run a callback in another process immediately, as a separate step. A paused process defers it."""
         if process.is_paused or process.is_dead:
             self.call_in(process, 0.0, callback, *args)
             return
@@ -294,47 +294,47 @@ class SimulatedLoop(AbstractEventLoop):
         return self.create_task(run())
 
     def create_future(self) -> Future[Any]:
-        """As asyncio's."""
+        """Create a future attached to this loop."""
         return Future(loop=self)
 
     def create_task(
         self, coro: Any, *, name: str | None = None, context: Context | None = None, **options: Any
     ) -> Task[Any]:
-        """As asyncio's."""
+        """Create a task on this loop."""
         return Task(coro, loop=self, name=name, context=context, **options)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Ignore asyncio's messages about tasks and futures whose results were never read: they are no errors."""
+        """Ignore asyncio's reports about abandoned tasks and futures, which are expected in a simulation."""
 
     def _timer_handle_cancelled(self, handle: TimerHandle) -> None:
-        """It is passed over when its time comes."""
+        """Do nothing: the loop skips a cancelled timer when it becomes due."""
 
     def get_debug(self) -> bool:
-        """False."""
+        """Return False: debug mode is not supported."""
         return False
 
     def is_running(self) -> bool:
-        """Whether this thread runs this loop."""
+        """Return whether this is the current thread's running loop."""
         return asyncio._get_running_loop() is self  # noqa: SLF001  as above
 
     def is_closed(self) -> bool:
-        """False: it holds nothing that would need closing."""
+        """Return False: the loop has no resources to close."""
         return False
 
     def forget(self, failure: BaseException | None = None) -> None:
-        """Drop what has not run yet: the run is over. Close its coroutines without warnings.
+        """Drop all pending callbacks at the end of a run, and close their coroutines without warnings.
 
-        The traceback of `failure`, which ended the run, no longer holds on to them.
+        Also clear the traceback frames of `failure`, which would keep the coroutines alive.
         """
         hook, sys.unraisablehook = sys.unraisablehook, lambda _: None
         try:
             with warnings.catch_warnings():
-                # Of coroutines that were about to begin.
+                # Silence the warnings about coroutines that were never awaited.
                 warnings.simplefilter("ignore", RuntimeWarning)
                 while failure is not None:
                     _clear_frames(failure)
                     failure = failure.__cause__ or failure.__context__
-                # A generator that is closed may free others, and make callbacks.
+                # Closing a generator may free other generators and schedule callbacks.
                 is_clean = False
                 while not is_clean:
                     self._ready.clear()
@@ -345,7 +345,7 @@ class SimulatedLoop(AbstractEventLoop):
 
 
 def _clear_frames(failure: BaseException) -> None:
-    """Drop the variables of all frames that a traceback leads to, but for those that still run."""
+    """Clear the local variables of all frames reachable from a traceback, except running frames."""
     for frame, _ in traceback.walk_tb(failure.__traceback__):
         for each, _ in traceback.walk_stack(frame):
             with suppress(RuntimeError):

@@ -1,4 +1,4 @@
-"""Faults of single machines: of their processes, clocks, addresses and disks."""
+"""Faults of a machine's process, clock, address and disk."""
 
 import asyncio
 from collections.abc import Sequence
@@ -10,11 +10,11 @@ from meteora.testing.outages import LONGEST_SECONDS, Outages
 STOP_POLL_SECONDS = 0.1
 
 CHANGED_CLOCK_SKEW = 0.1
-"""The fraction by which a changed clock is too fast or too slow, at most."""
+"""Maximum deviation of a changed clock's rate from true time, as a fraction."""
 
 
 class MachineFaults:
-    """Each method is a kind of fault. It returns when the fault has passed."""
+    """Machine faults. Each public method injects one kind of fault."""
 
     def __init__(self, cluster: Cluster, outages: Outages) -> None:
         self._cluster = cluster
@@ -22,18 +22,18 @@ class MachineFaults:
         self._outages = outages
 
     async def kill(self) -> None:
-        """A machine dies, and comes back."""
+        """Kill a machine, and restart it later."""
         await self._outages.kill_for(self._outages.any_machine(), self._outages.some_seconds())
 
     async def kill_many(self) -> None:
-        """Several machines die at once, maybe all."""
+        """Kill a random number of machines at once, possibly all, and restart them later."""
         machines = list(self._cluster.machines.values())
         chosen = self._random.sample(machines, self._random.randint(1, len(machines)))
         seconds = self._outages.some_seconds()
         await asyncio.gather(*(self._outages.kill_for(machine, seconds) for machine in chosen))
 
     async def kill_while_writing(self) -> None:
-        """Between a write and its sync, when most can be lost."""
+        """Try to kill a machine between a log write and its sync, when the most data can be lost."""
         machine = self._outages.any_machine()
         give_up_at = self._cluster.loop.now + LONGEST_SECONDS
         while machine.is_up and not machine.disk.unsynced and self._cluster.loop.now < give_up_at:  # noqa: ASYNC110  time
@@ -41,18 +41,18 @@ class MachineFaults:
         await self._outages.kill_for(machine, self._outages.some_seconds())
 
     async def restart(self) -> None:
-        """A node is told to stop, and starts again."""
+        """Stop a node gracefully, and restart it."""
         machine = self._outages.any_machine()
         machine.stop()
         await asyncio.sleep(self._outages.some_seconds())
         while machine.is_stopping:  # noqa: ASYNC110  time is simulated
-            # Or it would be down when all that is down was started again.
+            # Otherwise the node could exit after `Nemesis.heal`, and stay down.
             await asyncio.sleep(STOP_POLL_SECONDS)
         if not machine.is_up and not machine.directory.is_removed:
             machine.start()
 
     async def pause(self) -> None:
-        """A process stands still."""
+        """Pause a process for a while."""
         process = self._outages.any_machine().process
         if process is not None:
             process.pause()
@@ -60,7 +60,7 @@ class MachineFaults:
             process.resume()
 
     async def suspend(self) -> None:
-        """A machine sleeps: its monotonic clock stands still meanwhile."""
+        """Suspend a machine for a while, which also stops its monotonic clock."""
         process = self._outages.any_machine().process
         if process is not None and not process.is_paused:
             seconds = self._outages.some_seconds()
@@ -69,43 +69,43 @@ class MachineFaults:
             process.wake_up(seconds)
 
     async def change_clock(self) -> None:
-        """A clock becomes faster, or slower."""
+        """Change the rate of a process's clock."""
         process = self._outages.any_machine().process
         if process is not None:
             process.set_clock_rate(self._random.uniform(1 - CHANGED_CLOCK_SKEW, 1 + CHANGED_CLOCK_SKEW))
 
     async def jump_clock(self) -> None:
-        """As the clock of a virtual machine that is moved to another host."""
+        """Move a clock forward, as the migration of a virtual machine can."""
         process = self._outages.any_machine().process
         if process is not None:
             process.jump(self._outages.some_seconds())
 
     async def move(self) -> None:
-        """A machine comes back at another address."""
+        """Restart a machine at a new address."""
         await self._move_all_of([self._outages.any_machine()])
 
     async def move_many(self) -> None:
-        """Several machines come back at other addresses, maybe all; or each at that of another one."""
+        """Restart a majority of the machines, or all, at new addresses or at each other's addresses."""
         machines = list(self._cluster.machines.values())
         count = self._random.choice([len(machines), len(machines) // 2 + 1])
         await self._move_all_of(self._random.sample(machines, count))
 
     async def lose_power(self) -> None:
-        """In the middle of something: of what is done about a snapshot, mostly."""
+        """Schedule a power loss during a disk operation, usually a snapshot operation."""
         machine = self._outages.any_machine()
         of_snapshots_only = self._random.random() < 0.7
         machine.disk.lose_power_after(self._random.randint(1, 20), of_snapshots_only=of_snapshots_only)
         await self._outages.bring_back(machine)
 
     async def slow_disk(self) -> None:
-        """A disk takes long for each fsync."""
+        """Slow down a disk's fsyncs for a while."""
         disk = self._outages.any_machine().disk
         disk.sync_seconds = self._random.choice([0.05, 0.5, 3.0, 20.0])
         await asyncio.sleep(self._outages.some_seconds())
         disk.change_speed(self._random.choice([0.0005, USUAL_SYNC_SECONDS, 0.02]))
 
     async def fail_sync(self) -> None:
-        """An fsync fails."""
+        """Make the next log fsync or database flush fail."""
         machine = self._outages.any_machine()
         if self._random.random() < 0.7:
             machine.disk.fails_next_sync = True
@@ -114,17 +114,17 @@ class MachineFaults:
         await self._outages.bring_back(machine)
 
     async def fill_disk(self) -> None:
-        """A disk is full."""
+        """Make a disk full for a while."""
         machine = self._outages.any_machine()
         machine.disk.is_full = True
         await self._outages.bring_back(machine)
 
     async def stall_writes(self) -> None:
-        """The database of a state machine takes no writes."""
+        """Stall the writes to a state machine's database for a while."""
         self._outages.any_machine().stall_until = self._cluster.loop.now + self._outages.some_seconds()
 
     async def corrupt_read(self) -> None:
-        """A disk returns other bytes than it was given."""
+        """Corrupt the next read from a log or a database."""
         machine = self._outages.any_machine()
         if self._random.random() < 0.7:
             machine.disk.corrupts_next_read = True

@@ -1,4 +1,4 @@
-"""Changes of the membership at any time, also while other things go wrong."""
+"""Membership changes at random times, concurrent with other faults."""
 
 import asyncio
 from collections.abc import Sequence
@@ -16,7 +16,7 @@ MAX_MACHINES = 7
 
 
 class MembershipFaults:
-    """Each method but `lose_some` is a kind of fault."""
+    """Membership faults. Each public method except `lose_some` is a fault kind of `Nemesis`."""
 
     def __init__(self, cluster: Cluster, outages: Outages, operator: Operator) -> None:
         self._cluster = cluster
@@ -25,11 +25,11 @@ class MembershipFaults:
         self._operator = operator
 
     async def remove(self) -> None:
-        """A member is removed."""
+        """Request the removal of a random member."""
         await self._operator.request_change(raft_pb2.RemoveNode, self._outages.any_machine())
 
     async def add(self) -> None:
-        """A machine joins: one that was removed before, or a new one."""
+        """Let a removed machine rejoin, or else add a new one, up to `MAX_MACHINES`."""
         down = [each for each in self._cluster.machines.values() if each.directory.is_removed and not each.is_up]
         if down:
             self._random.choice(down).start()
@@ -37,12 +37,12 @@ class MembershipFaults:
             self._cluster.add_machine().start()
 
     async def change_role(self) -> None:
-        """A voter becomes a learner, or a learner a voter."""
+        """Request the promotion or demotion of a random member."""
         kind = self._random.choice([raft_pb2.AddNode, raft_pb2.AddLearnerNode])
         await self._operator.request_change(kind, self._outages.any_machine())
 
     async def change_many(self) -> None:
-        """Several roles at once, through a joint configuration."""
+        """Change several roles at once through a joint configuration."""
         leader = self._cluster.leader()
         if leader is None or leader.node is None:
             return
@@ -54,13 +54,13 @@ class MembershipFaults:
         await self._operator.ask(leader, lambda machine: machine.change_roles(change))
 
     async def lose_some(self, voters: Sequence[Machine]) -> None:
-        """Less than half of the voters are gone for good, with their disks. They are removed; some are replaced."""
+        """Destroy the disks of a random minority of the voters, then remove or replace those members."""
         most = (len(voters) - 1) // 2
         founds_anew = self._cluster.conditions.founds_anew and most > 0
         lost = self._random.sample(voters, self._random.randint(founds_anew, most))
         leader = self._cluster.leader()
         if founds_anew and leader is not None and leader not in lost and self._random.random() < 0.5:
-            lost[0] = leader  # The application asks there first.
+            lost[0] = leader  # The application contacts the leader first.
         for machine in lost:
             self._cluster.faults["lost for good"] += 1
             machine.lose()
@@ -77,7 +77,7 @@ class MembershipFaults:
                 machine.start()
 
     async def _let_replace(self, machine: Machine) -> None:
-        """Start a machine with an empty disk and `--auto-replace`, and wait until it is a member: no operator helps."""
+        """Start a machine with an empty disk and `--auto-replace`, and wait until it has joined unaided."""
         machine.replace_disk(auto_replace=True)
         machine.start()
         while not machine.directory.cluster_id:  # noqa: ASYNC110  time is simulated
@@ -85,6 +85,6 @@ class MembershipFaults:
         self._cluster.faults["replaced"] += 1
 
     def _is_member(self, machine: Machine) -> bool:
-        """As far as is known: yes, as long as nobody leads."""
+        """Return whether the leader lists the machine as a member; True if there is no leader."""
         leader = self._cluster.leader()
         return leader is None or leader.node is None or machine.node_id in leader.node.members.by_id

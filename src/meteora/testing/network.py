@@ -1,11 +1,10 @@
-"""The simulated network: what it loses, delays, repeats and cuts; and each node's `Transport` on it.
+"""The simulated network, with loss, delay, duplication and partitions, and each node's `Transport` on it.
 
-A stream to a peer is opened, refused, broken and opened again as the real one is, and the node is told what the real
-transport would tell it. The network is worse than TCP: what it loses may be lost in silence, and what it delivers may
-come late, in another order, or twice. Messages are packed and unpacked as by the real transport, so a node gets only
-the fields that the format carries, and a message that the format rejects fails the run.
+Peer streams open, fail and reconnect like real streams, and the node gets the same notifications. The network is less
+reliable than TCP: packets may be silently lost, delayed, reordered or duplicated. Messages pass through the real wire
+format, so a node receives only encoded fields, and an encoding error fails the run.
 
-As in the real transport, entries and other messages have separate connections, each with its own order and bandwidth.
+As in the real transport, entries and other messages use separate connections, each with its own order and bandwidth.
 """
 
 from collections import Counter
@@ -36,22 +35,22 @@ from meteora.transport.interface import (
 from meteora.transport.packed import pack_batch, pack_message, unpack_batch
 
 CONNECT_TIMEOUT_SECONDS = 3.0
-"""As the real transport's."""
+"""Connect timeout in seconds, modelled on the real transport."""
 
 FIRST_PAUSE_SECONDS = 0.05
 MAX_PAUSE_SECONDS = 1.0
-"""As the real transport's."""
+"""Maximum reconnect backoff in seconds, modelled on the real transport."""
 
 
 MAX_DUPLICATE_SECONDS = 5.0
-"""How late a packet may arrive for the second time."""
+"""Maximum delay of a duplicate packet, in seconds."""
 
 ANSWERS = frozenset({MessageKind.APPEND_RESPONSE, MessageKind.HEARTBEAT_RESPONSE})
-"""The source of a leader's authority."""
+"""The responses that confirm a leader's authority."""
 
 
 class ConnectionRefused(Exception):
-    """Nobody listens there: nothing was sent."""
+    """No node listens at the address, so the request was not delivered."""
 
 
 class Endpoint(Protocol):
@@ -73,7 +72,7 @@ class Network:
         self.endpoints: dict[str, Endpoint] = {}
         """Listeners by Raft address."""
         self.cut: set[tuple[str, str]] = set()
-        """Pairs of addresses, from and to, between which nothing passes."""
+        """The partitioned links, as (sender, receiver) addresses."""
         self.mean_delay_seconds = 0.002
         self.bytes_per_second: int | None = None
         """Bandwidth of each connection between peers; None: unlimited."""
@@ -82,16 +81,16 @@ class Network:
         self.duplicate_rate = 0.0
         self.reorder_rate = 0.0
         self.spoil_rate = 0.0
-        """Of the chunks of snapshots."""
+        """Probability that a snapshot chunk is corrupted in transit."""
         self.detour_seconds: Callable[[Message], float] = lambda _message: 0.0
-        """How much longer than others a message is on its way."""
+        """A function that returns a message's extra delay in seconds."""
         self.late_answer_seconds: dict[int, float] = {}
-        """How much longer than others an answer to a leader may be on its way, by the leader's node id."""
+        """Maximum extra delay of responses to a leader in seconds, by the leader's node id."""
         self.on_delivery: Callable[[Sequence[Message]], None] = lambda _messages: None
-        """Sees every batch that arrives."""
+        """Callback for every delivered batch."""
 
     def heal(self) -> None:
-        """From now on nothing goes wrong."""
+        """Clear all network faults."""
         self.cut.clear()
         self.bytes_per_second = None
         self.mean_delay_seconds = 0.002
@@ -100,7 +99,7 @@ class Network:
         self.late_answer_seconds.clear()
 
     def passes(self, sender: str, receiver: str) -> bool:
-        """Whether a single packet gets from one address to the other now."""
+        """Decide whether a packet gets through, given the partitions and the loss rate."""
         if (sender, receiver) in self.cut:
             self.faults["dropped at a cut"] += 1
             return False
@@ -110,19 +109,19 @@ class Network:
         return True
 
     def extra_seconds(self, message: Message) -> float:
-        """How much longer than others this message is on its way."""
+        """Return a message's extra delay in seconds."""
         if message.receiver in self.late_answer_seconds and message.kind in ANSWERS:
-            # Answers that a read waits for come last: by the others the leader believes for longer that it leads.
+            # Delay the responses that confirm a read the most. Earlier responses keep the leader from stepping down.
             is_for_read = bool(message.context) and not is_leader_lease_context(message.context)
             return self.random.uniform(0.7 * is_for_read, 1) * self.late_answer_seconds[message.receiver]
         return self.detour_seconds(message)
 
     def delay_seconds(self) -> float:
-        """How long a packet takes."""
+        """Return a random packet latency."""
         return self.random.expovariate(1 / self.mean_delay_seconds)
 
     def spoils(self) -> bool:
-        """Whether a chunk of a snapshot arrives spoilt."""
+        """Decide whether a snapshot chunk is corrupted in transit."""
         is_spoilt = self.random.random() < self.spoil_rate
         self.faults["chunk spoilt"] += is_spoilt
         return is_spoilt
@@ -139,20 +138,20 @@ class SimulatedTransport(Transport):
     def __init__(
         self, network: Network, process: Process, identity: Identity, inbox: Inbox, chunk_bytes: int = 1 << 18
     ) -> None:
-        """Snapshots are sent in chunks of about `chunk_bytes`."""
+        """Create a transport that sends snapshots in chunks of about `chunk_bytes`."""
         self._network = network
         self.process = process
         self.identity = identity
         self.inbox = inbox
-        # Nobody joins by this receiver (see `Machine.admit`).
+        # Join requests do not use this receiver (see `meteora.testing.peer_calls`).
         self.snapshots = SnapshotEndpoint(process, PeerReceiver(identity, inbox))  # type: ignore[abstract]
         self.on_send: Callable[[Message], None] = lambda _message: None
-        """Sees every message that the node sends, at the moment when it does."""
+        """Callback for every message, at the time when the node sends it."""
         self._chunk_bytes = chunk_bytes
         self._streams: dict[int, _Stream] = {}
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Deliver messages, and drop those without a receiver. Messages that are sent to one peer together stay so."""
+        """Send messages, grouped by peer. Drop messages to unknown peers."""
         packets: dict[int, list[Message]] = {}
         for message in messages:
             self.on_send(message)
@@ -162,22 +161,22 @@ class SimulatedTransport(Transport):
                 self._streams[peer].send(packet)
 
     def report(self, report: bytes) -> None:
-        """Pass a report on to all peers, as a packet of its own."""
+        """Send a state report to all connected peers as a separate packet."""
         for stream in self._streams.values():
             stream.report(report)
 
     def report_disk_usage(self, usage: DiskUsage) -> None:
-        """Likewise."""
+        """Send the disk usage to all connected peers."""
         for stream in self._streams.values():
             stream.report(usage)
 
     def report_promises(self, promises: Promises) -> None:
-        """Likewise."""
+        """Send `promises` to all connected peers."""
         for stream in self._streams.values():
             stream.report(promises)
 
     def set_peers(self, addresses: Mapping[int, str]) -> None:
-        """Open, close and re-point streams."""
+        """Open and close streams to match `addresses`."""
         for peer, stream in list(self._streams.items()):
             if addresses.get(peer) != stream.address:
                 stream.close()
@@ -191,7 +190,7 @@ class SimulatedTransport(Transport):
         return [peer for peer, stream in self._streams.items() if not stream.is_open]
 
     async def send_snapshot(self, peer: int, snapshot: OutgoingSnapshot) -> None:
-        """On a call of its own (`meteora.testing.snapshot_streams`)."""
+        """Send a snapshot on a separate call (`meteora.testing.snapshot_streams`)."""
         stream = self._streams.get(peer)
         if stream is None:
             raise SnapshotNotSent(f"node {peer} is no longer a peer")
@@ -206,16 +205,16 @@ class SimulatedTransport(Transport):
         )
 
     async def close(self) -> None:
-        """End every stream."""
+        """Close all streams."""
         self.set_peers({})
 
 
 Packet = list[Message] | bytes | DiskUsage | Promises
-"""Messages, or a report of a state, of disk space, or of promises."""
+"""A packet's payload: Raft messages, a state report, disk usage or `Promises`."""
 
 
 class _Stream:
-    """One stream to one peer: dialled, open, or in the pause between two attempts."""
+    """A stream to one peer. Until it is closed, it is connecting, open, or backing off."""
 
     def __init__(self, network: Network, owner: SimulatedTransport, peer: int, address: str) -> None:
         self.address = address
@@ -267,7 +266,7 @@ class _Stream:
             self.end(attempt)
 
     def _knock(self, attempt: int) -> None:
-        """The introduction arrives at the address."""
+        """Deliver the handshake to the listener at the address, or fail the attempt if there is none."""
         endpoint = self._network.endpoints.get(self.address)
         if endpoint is None:
             self._answer(self.end, attempt)
@@ -275,7 +274,7 @@ class _Stream:
             self._network.loop.call_in(endpoint.process, 0.0, self._introduce, endpoint, attempt)
 
     def _introduce(self, endpoint: Endpoint, attempt: int) -> None:
-        """In the receiver's process."""
+        """Accept or reject the handshake. This runs in the receiver's process."""
         refusal = self._refusal_of(endpoint)
         if refusal is None:
             self._endpoint = endpoint
@@ -295,7 +294,7 @@ class _Stream:
         return endpoint.inbox.admits(sender.node_id, sender.instance_id, sender.release.level, sender.run_id)
 
     def _answer(self, callback: Callable[..., None], *arguments: object) -> None:
-        """Tell the sender, if that gets through."""
+        """Run a callback in the sender's process, unless the network drops the response."""
         network = self._network
         if network.passes(self.address, self._owner.identity.raft_address):
             network.loop.call_in(self._owner.process, network.delay_seconds(), callback, *arguments)
@@ -318,7 +317,7 @@ class _Stream:
             self.end(attempt)
 
     def end(self, attempt: int) -> None:
-        """The attempt, or the stream that came of it, is over."""
+        """Fail a connection attempt or its open stream, and reconnect after a backoff."""
         if attempt != self._attempt or self._is_closed or self._is_pausing:
             return
         self.is_open, self._is_pausing = False, True
@@ -334,12 +333,12 @@ class _Stream:
             self._is_loss_told = True
             self._network.loop.call_soon(self._owner.inbox.unreachable, self._peer)
 
-    # Carrying
+    # Transmission
 
     def _transmit(self, packet: Packet) -> None:
         network = self._network
         if not network.passes(self._owner.identity.raft_address, self.address):
-            # Sooner or later the connection is found to be dead; meanwhile what is sent is lost in silence.
+            # Packets are lost silently until the sender detects the dead connection.
             if network.random.random() < 0.2:
                 self.end(self._attempt)
             return
@@ -361,7 +360,7 @@ class _Stream:
             self._post(packet, min(network.delay_seconds() * 100, MAX_DUPLICATE_SECONDS))
 
     def _send_round(self, messages: list[Message]) -> list[Message]:
-        """Post those that take a detour, each by itself; the others."""
+        """Send each message that has an extra delay separately, and return the remaining messages."""
         detours = [self._network.extra_seconds(message) for message in messages]
         if not any(detours):
             return messages
@@ -372,7 +371,7 @@ class _Stream:
         return [message for message, seconds in zip(messages, detours, strict=True) if not seconds]
 
     def _arrival(self, pipe: Pipe) -> float:
-        """The delay of the next packet: in order, mostly."""
+        """Return the next packet's delay, which preserves the order unless reordering is injected."""
         network = self._network
         delay_seconds = network.delay_seconds()
         if network.random.random() < network.reorder_rate:
@@ -387,14 +386,14 @@ class _Stream:
         )
 
     def _arrive(self, packet: Packet, attempt: int, addressee: Endpoint | None) -> None:
-        """However late it is: no other process gets it that listens at that address by now."""
+        """Deliver a packet to its original endpoint, never to a later process at the same address."""
         if addressee is None or self._network.endpoints.get(self.address) is not addressee:
             self._answer(self.end, attempt)
         else:
             self._network.loop.run_in(addressee.process, self._take, addressee, packet, attempt)
 
     def _take(self, endpoint: Endpoint, packet: Packet, attempt: int) -> None:
-        """In the receiver's process."""
+        """Pass a packet to the inbox, unless the sender is now rejected. This runs in the receiver's process."""
         refusal = self._refusal_of(endpoint)
         if refusal is not None:
             self._answer(self._refused, attempt, refusal)

@@ -1,4 +1,4 @@
-"""The data directory of a simulated node, as the real start opens it."""
+"""The data directory of a simulated node, with the interface that the real startup code uses."""
 
 import shutil
 from collections.abc import Callable, Iterator
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from meteora.testing.cluster import Machine
 
 MIN_FREE_BYTES: Final = 256 << 20
-"""Free space of a disk whose state has `Conditions.disk_bytes`."""
+"""The low-space threshold in bytes. Free space falls to it when the state reaches `Conditions.disk_bytes`."""
 
 Arguments = TypeVarTuple("Arguments")
 T = TypeVar("T")
@@ -39,7 +39,7 @@ class _SimulatedDirectory(DataDirectory):
         self._machine = machine
 
     def create_identity(self, node_id: int, instance_id: int) -> Identity:
-        """A model has the log of one member. So after a state was set aside, the files move to a new disk."""
+        """Create an identity. A `Disk` models one instance's log, so a replacement first moves to a new disk."""
         machine = self._machine
         if machine.directory.cluster_id:
             machine.replace_disk(auto_replace=machine.directory.auto_replace)
@@ -48,7 +48,10 @@ class _SimulatedDirectory(DataDirectory):
         return super().create_identity(node_id, instance_id)
 
     def _update(self, **changes: object) -> Identity:
-        """A running node notes its failure in a callback, which can't wait for the end of the process."""
+        """Update the identity, and handle a power loss while a running node records its failure.
+
+        The node does that in a callback, which cannot wait for the process to end, so the process is killed here.
+        """
         try:
             return super()._update(**changes)
         except PowerLost:
@@ -59,7 +62,7 @@ class _SimulatedDirectory(DataDirectory):
 
 
 class SimulatedNodeDisk(NodeDisk):
-    """Opens the models of log and state, which report to the invariants."""
+    """A `NodeDisk` that opens the simulated log and state, which report to the invariant checker."""
 
     def __init__(self, machine: "Machine") -> None:
         super().__init__(_SimulatedDirectory(machine))
@@ -67,21 +70,21 @@ class SimulatedNodeDisk(NodeDisk):
         self._cluster = machine.cluster
 
     async def run(self, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
-        """Run the work at once; if the power is lost in it, never return."""
+        """Run the function immediately. Never return if the power fails during it."""
         return await self._machine.disk.guarded(function, *arguments)
 
     def has_log(self) -> bool:
-        """As `NodeDisk`."""
+        """Return whether the log directory exists and has segments."""
         return self.directory.raft_path.is_dir() and bool(self._machine.disk.log_files.numbers())
 
     def migrate_log(self) -> None:
-        """Do nothing: all simulated logs have today's format."""
+        """Do nothing: simulated logs always have the current format."""
 
     @contextmanager
     def opened_log(self, applied_index: int = 0) -> Iterator[RaftLog]:
-        """As `NodeDisk`."""
+        """Open the log for the block. Corruption is a violation unless a corrupt read was injected."""
         machine, cluster = self._machine, self._cluster
-        # As `RaftLog.open`. This also fsyncs a rename of the identity that a killed process has left.
+        # Like `RaftLog.open`. This also fsyncs an identity file rename that a killed process left unsynced.
         make_directory(self.directory.raft_path)
         assert self.directory.identity is not None
         machine.identify(self.directory.identity)
@@ -102,9 +105,9 @@ class SimulatedNodeDisk(NodeDisk):
             yield log
 
     def open_state(self) -> StateMachine:
-        """As `NodeDisk`."""
+        """Open the state machine in the directory that the log refers to."""
         machine, disk = self._machine, self._machine.disk
-        # As the log says, which may have more than was synced.
+        # Read the name from the log files, which may include unsynced writes.
         name = read_last_state(disk.log_files).state_directory or FIRST_STATE
         path = disk.root / name
         if name != FIRST_STATE and not path.is_dir():
@@ -112,8 +115,8 @@ class SimulatedNodeDisk(NodeDisk):
         machine.state_machine = CheckedStateMachine(machine, self._cluster, path)
         return machine.state_machine
 
-    def new_snapshots(self, parts: AsyncExitStack, log: RaftLog, state_machine: StateMachine) -> Snapshots:  # noqa: ARG002  no thread has to end
-        """As `NodeDisk`."""
+    def new_snapshots(self, parts: AsyncExitStack, log: RaftLog, state_machine: StateMachine) -> Snapshots:  # noqa: ARG002  no thread to close
+        """Create `Snapshots` with a simulated thread and receiver."""
         disk = self._machine.disk
         thread = SimulatedThread(disk, self._cluster.random)
         snapshots = Snapshots(disk.root, log, state_machine, thread)

@@ -1,4 +1,4 @@
-"""The process of a simulated machine. It runs the product's start and `LocalMember` on a simulated host and disk."""
+"""The process of a simulated machine, which runs the real startup code and `LocalMember`."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable
@@ -25,24 +25,24 @@ if TYPE_CHECKING:
     from meteora.testing.cluster import Cluster, Machine
 
 WATCH_PROGRESS_SECONDS: Final = 2.0
-"""Much less than the default, so that it happens."""
+"""Seconds between watch progress notifications: far below the default, so that short runs see some."""
 
 PEER_OPTION_RATE: Final = 0.3
-"""Share of the newcomers that get `-p` with one running member, and not `--initial-cluster`."""
+"""Fraction of joining nodes that get `-p` with one running member instead of `--initial-cluster`."""
 
 PATIENCE_SECONDS: Final = 15.0
-"""Seconds between the operator's checks whether a waiting node knows today's addresses."""
+"""Seconds between the operator's checks that a starting node has the current peer addresses."""
 
 
 class _StrictTasks(BackgroundTasks):
-    """Tasks of which none may fail."""
+    """Background tasks for which every failure is fatal."""
 
     def run(self, name: str, work: Work) -> None:
         self.run_vital(name, work)
 
 
 class NodeProcess:
-    """One process, from its start to its end. It may be killed at any step."""
+    """One node process from start to exit. It may be killed at any step."""
 
     def __init__(self, machine: "Machine", cluster: "Cluster", process: Process) -> None:
         self._machine = machine
@@ -51,12 +51,12 @@ class NodeProcess:
         self._transport: SimulatedTransport
 
     def begin(self, joins: bool, ended: "Callable[[asyncio.Task[None]], None]") -> None:
-        """Start; `ended` is called at the end, unless the process is killed before."""
+        """Start the node. `ended` is called when it exits, unless the process is killed first."""
         task = asyncio.ensure_future(self._run(joins))
         task.add_done_callback(ended)
 
     async def _run(self, joins: bool) -> None:
-        """Serve; with `--auto-replace`, start again after damage."""
+        """Run the node. With `--auto-replace`, restart it after data corruption."""
         damage: MeteoraError | None = None
         while True:
             try:
@@ -84,7 +84,7 @@ class NodeProcess:
             machine.directory.is_removed = True
         network.endpoints.pop(machine.raft_address, None)
         await self._transport.snapshots.close()
-        # A disk that has failed may fail again; the next start finds out what is left.
+        # A failed disk may fail again on close. The next start determines which data survived.
         with suppress(StorageError):
             await parts.aclose()
 
@@ -105,7 +105,7 @@ class NodeProcess:
         return member
 
     async def _restart_if_outdated(self, config: NodeConfig) -> None:
-        """Start a waiting node again if it lacks an address. Any other wait must end by itself."""
+        """Restart a node stuck in startup if `--initial-cluster` lacks an address. Other waits must end unaided."""
         is_outdated = False
         while not is_outdated:
             await asyncio.sleep(PATIENCE_SECONDS)

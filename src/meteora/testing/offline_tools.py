@@ -1,4 +1,4 @@
-"""Runs the product's `restore` and `recover` on the disk of a simulated machine, in no simulated time."""
+"""The real `restore` and `recover` tools on a simulated disk. They take no simulated time."""
 
 import asyncio
 from collections.abc import Callable, Iterator, Sequence
@@ -41,7 +41,7 @@ def restore(cluster: Cluster, machine: Machine, backup: bytes) -> None:
 
 
 def recover(cluster: Cluster, machine: Machine) -> None:
-    """Make a new cluster of a member's disk. Raises `PowerLost`, or `DataDirectoryError` if the tool refuses."""
+    """Recover a cluster from a member's disk. Raises `PowerLost`, or `DataDirectoryError` if the tool refuses."""
     with _on_disk_of(cluster, machine), opened(machine.disk.root) as new_cluster:
         new_cluster.make()
 
@@ -56,7 +56,7 @@ class _InstantThread(SimulatedThread):
 
 
 class _FollowedStateMachine(StateMachine):
-    """A state machine that takes the cluster's model back to its own index, and leads it on from there."""
+    """A state machine that rewinds the reference model to its applied index, then keeps the model in step."""
 
     def __init__(self, database: StateDatabase, cluster: Cluster) -> None:
         super().__init__(database)

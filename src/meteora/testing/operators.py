@@ -1,4 +1,4 @@
-"""An operator of a simulated cluster, who asks its nodes for changes."""
+"""A simulated operator, who requests membership changes and leadership transfers."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
@@ -12,7 +12,7 @@ CALL_SECONDS = 6.0
 
 
 class Operator:
-    """Asks nodes from outside, as `meteora` commands do."""
+    """An administrative client that calls nodes as the `meteora` commands do."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
@@ -20,19 +20,19 @@ class Operator:
     async def ask(
         self, machine: Machine, serve: Callable[[Machine], Awaitable[None]], timeout_seconds: float = CALL_SECONDS
     ) -> None:
-        """Call a machine. A refusal, and no answer, are fine."""
+        """Call a machine, ignoring request errors, refused connections and timeouts."""
         with suppress(RequestError, ConnectionRefused, TimeoutError):
             loop = self._cluster.loop
             await self._cluster.call(loop.outside, "operator", machine.raft_address, serve, timeout_seconds)
 
     async def hand_over(self) -> None:
-        """Have the leader hand over to another node."""
+        """Request a leadership transfer, if there is a leader."""
         leader = self._cluster.leader()
         if leader is not None:
             await self.ask(leader, lambda machine: machine.hand_over())
 
     async def request_change(self, kind: raft_pb2.ConfChangeType, machine: Machine) -> None:
-        """Ask the leader for a change of the membership."""
+        """Request a membership change, if there is a leader."""
         request = raft_pb2.ConfChange(change_type=kind, node_id=machine.node_id)
         leader = self._cluster.leader()
         if leader is not None:

@@ -22,19 +22,19 @@ _CODES = {code.value[0]: code for code in grpc.StatusCode}
 
 
 class SimulatedDialler(Dialler):
-    """Opens channels over the simulated network."""
+    """A dialler that opens channels over the simulated network."""
 
     def __init__(self, machine: "Machine") -> None:
         super().__init__()
         self._machine = machine
 
     def open_channel(self, address: str) -> grpc.aio.Channel:
-        """As `Dialler`."""
+        """Return a simulated channel to `address`."""
         return cast("grpc.aio.Channel", _Channel(self._machine, address))
 
 
 class _Channel:
-    """As much of a gRPC channel as the stubs need for single calls."""
+    """The subset of a gRPC channel that the stubs need for unary calls."""
 
     def __init__(self, machine: "Machine", address: str) -> None:
         self._machine = machine
@@ -56,7 +56,7 @@ class _Channel:
 
     async def _call(self, method: str, request: Any, *, timeout: float, metadata: Sequence[Any] = ()) -> Any:  # noqa: ASYNC109  gRPC's name
         machine, address = self._machine, self._address
-        # The receiver may change its message.
+        # Copy the request, because the receiver may modify it.
         serve = partial(_serve, method, type(request).FromString(request.SerializeToString()), timeout, dict(metadata))
         neighbour = machine.neighbour
         assert machine.process is not None
@@ -92,7 +92,7 @@ async def _serve(method: str, request: Any, seconds: float, metadata: dict[str, 
 
 
 class _Aborted(RequestError):
-    """The refusal of a node that is in no cluster, or lacks a method."""
+    """The error from a node that has no cluster or does not implement the method."""
 
     def __init__(self, code: grpc.StatusCode, details: str) -> None:
         super().__init__(details)
@@ -100,7 +100,7 @@ class _Aborted(RequestError):
 
 
 class _Context:
-    """As much of a call's context as a `Newcomer` needs."""
+    """The subset of a gRPC context that `Newcomer` needs."""
 
     async def abort(self, code: grpc.StatusCode, details: str) -> NoReturn:
         raise _Aborted(code, details)

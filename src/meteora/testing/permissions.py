@@ -1,4 +1,4 @@
-"""Requests that their users may not send: each must be refused, whatever its shape."""
+"""Random requests that exceed their user's permissions, and must always be rejected."""
 
 from collections.abc import Iterator
 from random import Random

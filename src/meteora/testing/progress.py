@@ -1,4 +1,4 @@
-"""The progress that a cluster must make once the faults have ended, without any command of an operator."""
+"""Liveness checks: the progress that a cluster must make after the faults, without operator action."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -15,10 +15,10 @@ RECOVERY_SECONDS: Final = 60.0
 """Seconds for joins, elections and catching up."""
 
 FREEING_SECONDS: Final = 20.0
-"""Seconds from a delete in a full store until puts work."""
+"""Seconds allowed for a full store to accept puts again after a delete."""
 
 SHORT_LEASE_SECONDS: Final = 10
-"""Longest time to live of the leases whose end a run waits for."""
+"""Maximum TTL, in seconds, of the leases whose expiry a run waits for."""
 
 POLL_SECONDS: Final = 0.1
 
@@ -26,10 +26,10 @@ QUIET_SECONDS: Final = 2.0
 """Seconds for which an idle cluster must write nothing."""
 
 IDLE_STEPS: Final = 150
-"""Callbacks per second and node in an idle cluster: twice what ticks and heartbeats need."""
+"""Callbacks allowed per second and node in an idle cluster: twice the number for ticks and heartbeats."""
 
 IDLE_STEPS_PER_PEER: Final = 4
-"""Further ones for each peer, whose check of its staleness takes a round of heartbeats."""
+"""Additional callbacks per second for each peer, whose staleness check needs a heartbeat round."""
 
 
 async def until(cluster: Cluster, holds: Callable[[], bool], what: str, seconds: float = RECOVERY_SECONDS) -> None:
@@ -42,7 +42,7 @@ async def until(cluster: Cluster, holds: Callable[[], bool], what: str, seconds:
 
 
 async def finish(cluster: Cluster, work: Awaitable[None], what: str, seconds: float = RECOVERY_SECONDS) -> None:
-    """Wait for some work. Raise `Violation` if it does not end in time."""
+    """Wait for `work`. Raise `Violation` if it does not finish within `seconds`."""
     working = asyncio.ensure_future(work)
     await until(cluster, working.done, what, seconds)
     working.result()
@@ -65,7 +65,7 @@ def _has_space(cluster: Cluster) -> bool:
 
 
 async def check_idle(apis: Apis) -> None:
-    """Check that dead leases and background work end, and that the cluster and its clients then go quiet."""
+    """Check that abandoned leases expire, background work finishes, and the cluster and its clients go idle."""
     cluster = apis.cluster
 
     def have_leases_ended() -> bool:
@@ -87,7 +87,7 @@ async def check_idle(apis: Apis) -> None:
 
 
 class _Activity(NamedTuple):
-    """Counters that stand still in an idle cluster."""
+    """Counters that stay constant in an idle cluster."""
 
     entries: int
     disk_steps: int

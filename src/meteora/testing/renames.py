@@ -1,4 +1,4 @@
-"""Renames of the real files on a simulated disk: a loss of power may undo each until its directory is fsynced."""
+"""File renames on a simulated disk. A power loss may undo a rename until its directory is fsynced."""
 
 from collections.abc import Callable
 from os import replace
@@ -11,14 +11,14 @@ class _Rename(NamedTuple):
     source: Path
     target: Path
     replaced: bytes | None
-    """The content of the file that had the name before; None if there was none."""
+    """The content of the overwritten file, or None if there was none."""
 
 
 class Renames:
     """The renames on one disk that are not durable."""
 
     def __init__(self, step: Callable[[], None]) -> None:
-        """`step` runs before each rename and each fsync, and raises if the power is lost there."""
+        """Track renames. `step` runs before each rename and fsync, and raises on a power loss."""
         self._step = step
         self._unsynced: list[_Rename] = []
 
@@ -26,7 +26,7 @@ class Renames:
         """Rename a file or a directory."""
         self._step()
         replaced = target.read_bytes() if target.is_file() else None
-        replace(source, target)  # noqa: PTH105  in a simulation, the methods of `Path` lead back here
+        replace(source, target)  # noqa: PTH105  the patched `Path` methods would recurse
         self._unsynced.append(_Rename(source, target, replaced))
 
     def sync(self, directory: Path) -> None:
@@ -35,7 +35,7 @@ class Renames:
         self._unsynced = [each for each in self._unsynced if each.target.parent != directory]
 
     def lose_power(self, random: Random) -> None:
-        """Undo the last renames: none, some or all."""
+        """Undo a random number of the most recent unsynced renames."""
         kept = random.randint(0, len(self._unsynced)) if self._unsynced else 0
         for source, target, replaced in reversed(self._unsynced[kept:]):
             if target.exists():

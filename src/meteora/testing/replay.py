@@ -1,8 +1,7 @@
-"""The effect of the committed log on the keys, by the plain model: all nodes must have the same results.
+"""Replay of the committed log on the reference model, whose results the nodes must match.
 
-The log is the order in which all writes took effect, so there is no need to search for one. The answers to clients and
-watches are compared with the model at the revisions that it names (`meteora.testing.answers`,
-`meteora.testing.watchers`).
+The log gives the order of all writes, so no search is needed. Responses and watch events are compared with the model at
+their revisions (`meteora.testing.answers`, `meteora.testing.watchers`).
 """
 
 from collections.abc import Callable, Sequence
@@ -21,25 +20,25 @@ from meteora.testing.keyspace import Done, Model
 
 
 class Replay:
-    """The keyspace as the log has it."""
+    """The keyspace that results from the committed log."""
 
     def __init__(self, fail: Callable[[str, str], NoReturn]) -> None:
-        """`fail` raises `Violation`, with the name of what does not hold, and with details."""
+        """Start with an empty keyspace. `fail` raises `Violation`, given an invariant's name and details."""
         self.fail = fail
         self.model: Model | None = None
-        """None below the feature level of revisions."""
+        """The reference model; None until the feature level supports revisions."""
         self.undos = 0
-        """Undos that were acknowledged, and compared with the model."""
+        """Number of acknowledged undos that were checked against the model."""
         self._index = 0
-        """Of the entry that was applied last."""
+        """The index of the last applied entry."""
         self._values: dict[bytes, bytes] = {}
-        """The keys below that level."""
+        """The keyspace until the feature level supports revisions."""
         self._granted_at: dict[int, int] = {}
-        """By lease: the index that granted it."""
+        """The log index at which each lease was granted."""
         self._applied: list[tuple[Entry, Sequence[Applied]]] = []
 
     def until(self, index: int, fail: Callable[[str, str], NoReturn]) -> "Replay":
-        """Return the keyspace as it was at an index, for another history to continue."""
+        """Return a new replay up to `index`, from which a restored or recovered cluster continues."""
         earlier = Replay(fail)
         for entry, results in self._applied:
             if entry.index <= index:
@@ -48,11 +47,11 @@ class Replay:
 
     @property
     def revision(self) -> int:
-        """The latest revision; 0 below their level."""
+        """The latest revision; 0 until the feature level supports revisions."""
         return 0 if self.model is None else self.model.revision
 
     def follow(self, entries: Sequence[Entry], results: Sequence[Applied]) -> None:
-        """Apply the entries that no node has applied before, and compare what came of them."""
+        """Apply new entries to the model, and compare its results with the node's."""
         of_commands = iter(results)
         for entry in entries:
             if entry.kind is EntryKind.COMMAND and entry.data:

@@ -1,4 +1,4 @@
-"""Faults that aim at replication: leaders fall at bad moments, and followers are left behind."""
+"""Faults that target replication: badly timed leader failures, lagging followers and broken snapshots."""
 
 import asyncio
 
@@ -7,13 +7,13 @@ from meteora.testing.operators import CALL_SECONDS, Operator
 from meteora.testing.outages import LONGEST_SECONDS, Outages
 
 DEAF_SECONDS = 1.0
-"""For which a leader does not hear that another one leads. Leases of leaders are shorter."""
+"""Seconds for which an old leader receives nothing from its peers. This exceeds the leader lease."""
 
 READ_AGAIN_SECONDS = 0.05
 
 
 class ReplicationFaults:
-    """Each method is a kind of fault. It returns when the fault has passed."""
+    """Replication faults. Each public method injects one fault and returns when it is over."""
 
     def __init__(self, cluster: Cluster, outages: Outages, operator: Operator) -> None:
         self._cluster = cluster
@@ -22,7 +22,7 @@ class ReplicationFaults:
         self._operator = operator
 
     async def topple(self) -> None:
-        """Leaders fall one after the other, each with entries that not all others have."""
+        """Kill or partition several leaders in succession, each while it has uncommitted entries."""
         falls: list[asyncio.Task[None]] = []
         for _ in range(self._random.randint(2, 6)):
             leader = await self._leader_with_news()
@@ -33,9 +33,9 @@ class ReplicationFaults:
         await asyncio.gather(*falls)
 
     async def answer_late(self) -> None:
-        """The leader is cut off while answers to it are on their way: some arrive after another one leads.
+        """Partition the leader while responses to it are delayed, so that some arrive after a new election.
 
-        Among them are those that a read waits for.
+        The delayed responses include those that confirm a read.
         """
         leader, late = self._cluster.leader(), self._cluster.network.late_answer_seconds
         if leader is None or late:
@@ -48,9 +48,9 @@ class ReplicationFaults:
         await reading
 
     async def leave_behind(self) -> None:
-        """A machine is cut off, or down, until others have cut their logs where it needs them; then a snapshot comes.
+        """Kill or partition a machine until it needs a snapshot, for at most about `LONGEST_SECONDS`.
 
-        The planned faults of snapshots happen to this one.
+        In half of the cases, also schedule a power loss during the machine's snapshot operations.
         """
         machine = self._random.choice(list(self._cluster.machines.values()))
         last_index = machine.disk.last_index
@@ -68,7 +68,7 @@ class ReplicationFaults:
         await self._outages.bring_back(machine)
 
     async def break_snapshot(self) -> None:
-        """Something happens to a snapshot that is on its way; nothing does, if none comes."""
+        """Disrupt a snapshot transfer. Do nothing if none occurs within `LONGEST_SECONDS`."""
         give_up_at = self._cluster.loop.now + LONGEST_SECONDS
         while self._cluster.loop.now < give_up_at:
             ends = [
@@ -80,7 +80,7 @@ class ReplicationFaults:
             await asyncio.sleep(self._random.uniform(0.01, 0.1))
 
     async def hand_over_deaf(self) -> None:
-        """A leader hands over, and does not hear that another one leads."""
+        """Transfer leadership while the old leader receives nothing from its peers, and keep reading from it."""
         leader = self._cluster.leader()
         if leader is not None:
             _, back = self._outages.ways(leader)
@@ -88,7 +88,7 @@ class ReplicationFaults:
             await asyncio.gather(self._outages.cut(back, DEAF_SECONDS), handing, self._read_often(leader))
 
     async def restart_followers(self) -> None:
-        """All but the leader start again, lose it, and campaign at once."""
+        """Partition the leader, restart all other nodes, and make them campaign immediately."""
         leader = self._cluster.leader()
         if leader is None:
             return
@@ -104,7 +104,7 @@ class ReplicationFaults:
         await cutting
 
     async def _leader_with_news(self) -> Machine | None:
-        """A leader that has just appended what is not committed yet; None if there is none for some time."""
+        """Wait for a leader with uncommitted entries, and return it. Return None after `LONGEST_SECONDS`."""
         give_up_at = self._cluster.loop.now + LONGEST_SECONDS
         while self._cluster.loop.now < give_up_at:
             leader = self._cluster.leader()
@@ -114,12 +114,12 @@ class ReplicationFaults:
         return None
 
     def _has_been_cut(self, index: int) -> bool:
-        """Whether the leader no longer has what comes after this index."""
+        """Return whether the leader has compacted the entry after `index`."""
         leader = self._cluster.leader()
         return leader is not None and leader.log.first_index > index + 1
 
     async def _break_one(self, end: Machine) -> None:
-        """One of its ends is killed, its files are spoilt, one end is not heard, or another leader goes on without."""
+        """Kill the machine, corrupt its snapshot files, drop its outgoing packets, or transfer leadership."""
         match self._random.randrange(4):
             case 0:
                 await self._outages.kill_for(end, self._outages.some_seconds())
@@ -132,7 +132,7 @@ class ReplicationFaults:
                 await self._operator.hand_over()
 
     async def _read_often(self, leader: Machine) -> None:
-        """Read where somebody leads, or led until just now."""
+        """Read repeatedly from a leader that may just have been deposed."""
         reading = []
         for _ in range(int(DEAF_SECONDS / READ_AGAIN_SECONDS)):
             reading.append(asyncio.ensure_future(self._operator.ask(leader, _read, READ_AGAIN_SECONDS)))

@@ -1,4 +1,4 @@
-"""Random requests of etcd's API, on a few keys that lie close to one another."""
+"""Random etcd API requests on a few adjacent keys."""
 
 from collections import deque
 from collections.abc import Sequence
@@ -11,16 +11,16 @@ from meteora.server.services.etcd.requests import transaction_of
 
 KEYS: Final = (b"a", b"a\x00", b"a\x00\xff", b"ab", b"b", b"b\xff", b"c")
 ENDS: Final = (b"", b"", b"a\x01", b"b", b"c", b"d")
-"""Ranges end before the keys of other clients."""
+"""Choices for a range end. They all sort before the keys of other workloads."""
 
 ALL: Final = b"\x00"
 """The end of a range of all keys."""
 
 LEASES: Final = 3
-"""Leases of one client that it still uses."""
+"""Number of recent leases that a client keeps using."""
 
 PADDING_BYTES: Final = (0, 0, 0, 100, 3_000)
-"""Makes some values so long that they are stored apart."""
+"""Choices for a value's padding in bytes. Large values are stored out of line."""
 
 _TARGETS: Final = {
     "version": rpc_pb2.Compare.VERSION,
@@ -32,14 +32,14 @@ _TARGETS: Final = {
 
 
 class Requests:
-    """The requests of one client. None of its values comes twice."""
+    """The request generator of one client. Every value that it writes is unique."""
 
     def __init__(self, random: Random, name: str) -> None:
         self._random = random
         self._name = name
         self._values = 0
         self.leases: deque[int] = deque(maxlen=LEASES)
-        """Leases that keys may hang on; some may be gone."""
+        """Leases to attach keys to. Some may no longer exist."""
 
     def _value(self) -> bytes:
         self._values += 1
@@ -49,7 +49,7 @@ class Requests:
         return self._random.random() < 0.1
 
     def put(self, key: bytes = b"", *, is_plain: bool = False) -> rpc_pb2.PutRequest:
-        """Return a put of a key, or of any. A plain one keeps neither the value nor the lease."""
+        """Return a put of `key` or a random key. `is_plain` rules out `ignore_value` and `ignore_lease`."""
         keeps_value, keeps_lease = (False, False) if is_plain else (self._is_rare(), self._is_rare())
         has_lease = self.leases and not keeps_lease and self._random.random() < 0.4
         return rpc_pb2.PutRequest(
@@ -62,12 +62,12 @@ class Requests:
         )
 
     def delete(self, key: bytes = b"") -> rpc_pb2.DeleteRangeRequest:
-        """Return a deletion that begins at a key, or at any."""
+        """Return a delete that starts at `key` or at a random key."""
         key, end = key or self._random.choice(KEYS), self._random.choice(ENDS)
         return rpc_pb2.DeleteRangeRequest(key=key, range_end=end, prev_kv=self._random.random() < 0.5)
 
     def read(self, revisions: Sequence[int]) -> rpc_pb2.RangeRequest:
-        """Return a read, now or at one of these revisions."""
+        """Return a range request at the latest revision or at one of `revisions`."""
         choose = self._random.choice
         filters = ("min_mod_revision", "max_mod_revision", "min_create_revision", "max_create_revision")
         request = rpc_pb2.RangeRequest(
@@ -86,7 +86,7 @@ class Requests:
         return request
 
     def transaction(self, revisions: Sequence[int]) -> rpc_pb2.TxnRequest:
-        """Return a transaction that etcd takes: one that gives no key two values."""
+        """Return a transaction that etcd accepts, which excludes conflicting writes to a key."""
         while True:
             unchanged = self._random.sample(KEYS, len(KEYS))
             request = self._transaction(revisions, unchanged, depth=2)
@@ -105,7 +105,7 @@ class Requests:
         )
 
     def _compare(self, revisions: Sequence[int], unchanged: Sequence[bytes]) -> rpc_pb2.Compare:
-        """Return a compare, if possible of a key that the same request may change before."""
+        """Return a compare, preferably on a key that an earlier operation of the request may change."""
         choose = self._random.choice
         target = choose(("version", "create_revision", "mod_revision", "lease", "value"))
         numbers = {"version": (0, 1, 2), "lease": (0, *self.leases)}.get(target, (0, *revisions))

@@ -1,7 +1,7 @@
-"""A story about rights: they end while a member is late, and no write that begins afterwards is applied.
+"""The permission scenario: no write sent after a revocation may be applied, even through a lagging member.
 
-Each turn gives a new user a right, cuts one member off, and ends the right at another one. Then the user sends every
-kind of write to every member, and the late one returns.
+Each round grants a new user a permission, partitions one member, and revokes the access through another member. The
+user then sends every kind of write to every member, and the partition heals.
 """
 
 import asyncio
@@ -33,23 +33,23 @@ ENDS_OF_LOGIN: Final = ("delete user", "change password", "enable auth")
 ENDS: Final = ("revoke role", "revoke permission", *ENDS_OF_LOGIN)
 
 LIFE_SECONDS: Final = 3_600
-"""Of tokens and leases: none ends in a story."""
+"""TTL of tokens and leases in seconds: long enough that none expires during the scenario."""
 
 CALL_SECONDS: Final = 10.0
 SETTLE_SECONDS: Final = 2.0
-"""For all members to learn what is acknowledged."""
+"""Seconds for all members to apply the acknowledged changes."""
 
 TURN_SECONDS: Final = 5.0
 
 RESTART_SECONDS: Final = 10.0
-"""Seconds after which a member that starts without its peers serves."""
+"""Seconds allowed for a member to start serving after a restart without its peers."""
 
 SLOW_RATE: Final = 0.01
-"""The clock of a late member: it goes on believing that it leads, or that it is in touch."""
+"""Clock rate of the lagging member: so slow that the member does not notice the partition."""
 
 
 def rights_story(seconds: float) -> Story:
-    """Return a story in which a right ends about every `TURN_SECONDS`."""
+    """Return a scenario that revokes a user's access about every `TURN_SECONDS`."""
 
     async def tell(cluster: Cluster) -> None:
         await all_vote(cluster)
@@ -62,7 +62,7 @@ def rights_story(seconds: float) -> Story:
 
 
 class Rights:
-    """Root, who gives rights and ends them, and the users who write too late. Auth is disabled between two turns."""
+    """The driver that grants and revokes access as root, then tests it. Auth is disabled between rounds."""
 
     def __init__(self, cluster: Cluster) -> None:
         cluster.conditions = replace(cluster.conditions, token_seconds=LIFE_SECONDS)
@@ -70,16 +70,16 @@ class Rights:
         self._pool = SimulatedPool(Apis(cluster), cluster.loop.outside)
         self._root = EtcdLogin(self._pool, ROOT)
         self._near = cluster.running()[0]
-        """The machine that root asks."""
+        """The machine that receives root's requests."""
         self._turn = 0
 
     async def begin(self) -> None:
-        """Add root."""
+        """Create the root user."""
         await self._as_root("Auth/UserAdd", name=ROOT, password=PASSWORD)
         await self._as_root("Auth/UserGrantRole", user=ROOT, role=ROOT)
 
     async def end_one(self, choose_late: Callable[[], Machine], end: str) -> None:
-        """End a new user's right in one of the `ENDS`. Raise `Violation` if the user can write afterwards."""
+        """Revoke a new user's access by `end`, one of `ENDS`. Raise `Violation` if the user can still write."""
         cluster = self._cluster
         name, lease, user = await self._begin_turn(end)
         before = await self._as_root("KV/Range", **_keys_of(name))
@@ -92,7 +92,7 @@ class Rights:
             await self._root.log_in(self._near)
         writes = _writes(name, lease)
         if end in ENDS_OF_LOGIN:
-            # This lease has no keys, so a login is enough for it.
+            # This lease has no keys, so any authenticated user may revoke it.
             writes.append((LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=-lease)))
         cluster.loop.call_later(cluster.random.uniform(0.1, 0.5), let_return)
         results = await asyncio.gather(
@@ -110,7 +110,7 @@ class Rights:
         await self._as_root("Auth/AuthDisable")
 
     async def end_before_crash(self, end: str) -> None:
-        """End a right, and crash all members. Raise `Violation` if the user can read at one that restarts alone."""
+        """Revoke access and crash all members. Raise `Violation` if one that restarts alone lets the user read."""
         name, _, user = await self._begin_turn(end)
         await asyncio.sleep(SETTLE_SECONDS)
         await self._end(end, name)
@@ -130,7 +130,7 @@ class Rights:
             machine.kill()
 
     async def _begin_turn(self, end: str) -> tuple[str, int, EtcdLogin]:
-        """Add a user with a right that `end` can end. Return its name, its lease and its login."""
+        """Add a user whose access `end` can revoke. Return the user's name, lease and login."""
         self._turn += 1
         name, lease = f"user{self._turn}", self._turn
         user = EtcdLogin(self._pool, name)
@@ -167,12 +167,12 @@ class Rights:
                 await self._as_root("Auth/AuthEnable")
 
     def _make_late(self, machine: Machine) -> Callable[[], None]:
-        """Cut a machine off, and nearly stop its clock. Return the function that ends this."""
+        """Partition a machine, and nearly stop its clock unless lease reads are on. Return an undo function."""
         process, network = machine.process, self._cluster.network
         assert process is not None
         out, back = Outages(self._cluster).ways(machine)
         network.cut |= out | back
-        # Reads by the leader's lease rely on clocks that differ less.
+        # Lease reads do not tolerate this much clock skew.
         process.set_clock_rate(1.0 if self._cluster.lease_reads else SLOW_RATE)
         self._cluster.faults["late member"] += 1
 

@@ -1,4 +1,4 @@
-"""Many simulated runs, one by one or side by side in processes of their own, and what is to be said of each."""
+"""Sequential or parallel execution of many simulated runs, and their failure reports."""
 
 import logging
 from collections.abc import Callable, Iterator, Sequence
@@ -21,35 +21,35 @@ STORIES: Final[dict[str, Callable[[float], Story]]] = {
     "lock-service": partial(lock_story, kind="lock service"),
     "rights": rights_story,
 }
-"""The stories of `--story`, each for so many seconds."""
+"""The scenarios for `--story`. Each factory accepts the duration in seconds."""
 
 
 class Outcome(NamedTuple):
-    """Of one run."""
+    """The outcome of one run."""
 
     report: Report
-    """Without its failure, which may be one that can't travel between processes."""
+    """The report without its `failure`, which may not be picklable."""
     failure_text: str
-    """Empty if nothing has failed."""
+    """A description of the failure; empty if the run passed."""
 
 
 def outcomes(
     seeds: Sequence[int], seconds: float, *, workers: int = 1, trace: TextIO | None = None, story: str = ""
 ) -> Iterator[Outcome]:
-    """Run all seeds, each for so many virtual seconds of faults; the outcomes in the order of the seeds.
+    """Run each seed with `seconds` of faults in virtual time, and yield the outcomes in the order of `seeds`.
 
-    With more than one of the `workers` there is a process for each, and nothing is written to `trace`.
+    With several `workers`, each is a separate process, and `trace` is ignored.
     """
     if workers == 1:
         yield from (outcome_of(seconds, seed, trace, story) for seed in seeds)
         return
-    # A forked process would have a share in what this one has begun; such a one begins as this one did.
+    # Use spawn, because a forked worker would inherit this process's state.
     with ProcessPoolExecutor(workers, get_context("spawn")) as pool:
         yield from pool.map(partial(outcome_of, seconds, story=story), seeds)
 
 
 def outcome_of(seconds: float, seed: int, trace: TextIO | None = None, story: str = "") -> Outcome:
-    """One run, and if it fails all that can be said of it."""
+    """Run one seed. If it fails, shrink the run and describe the failure."""
     log_unexpected_errors()
     try:
         report = _run(seed, story, seconds, trace)
@@ -66,7 +66,7 @@ def _run(seed: int, story: str, seconds: float, trace: TextIO | None = None) -> 
 
 
 def log_unexpected_errors() -> None:
-    """Log errors only, but for those about damaged data: the faults of a run cause that on purpose."""
+    """Log only errors, and omit those about corrupt data, which the faults cause on purpose."""
     configure("error", "text")
     logging.getLogger("meteora.server").addFilter(_is_unexpected)
 
@@ -76,7 +76,7 @@ def _is_unexpected(record: logging.LogRecord) -> bool:
 
 
 def _failure_text(report: Report, seconds: float, story: str) -> str:
-    """Return the text of a failure, with the shortest run that shows it, and the command that repeats it."""
+    """Describe a failure, with the shortest failing run found and the command that reproduces it."""
     least, least_seconds = shortest(report, seconds, partial(_run, report.seed, story))
     return (
         f"seed {report.seed} breaks: {report.invariant}\n"

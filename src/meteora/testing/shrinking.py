@@ -1,7 +1,7 @@
-"""How little of a failing run is enough to see it fail.
+"""Shrinking of a failing run to a shorter run that still fails.
 
-A run of fewer seconds is the same run, step by step, up to the moment when its faults end: so a shorter run that breaks
-the same invariant is a shorter story of the same seed.
+A shorter run of the same seed follows the same steps until its faults end. If it violates the same invariant, it is a
+smaller reproduction.
 """
 
 from collections.abc import Callable
@@ -9,13 +9,13 @@ from collections.abc import Callable
 from meteora.testing.simulation import Report
 
 ATTEMPTS = 12
-"""Runs that are spent on it, each of at most the length of the first. They narrow an hour down to a second."""
+"""Maximum number of bisection runs, each no longer than the original. Twelve narrow an hour down to a second."""
 
 PRECISION_SECONDS = 0.05
 
 
 def shortest(failed: Report, seconds: float, run: Callable[[float], Report]) -> tuple[Report, float]:
-    """The shortest run found that fails as this one of `seconds` did, and its seconds."""
+    """Bisect for the shortest run that violates the same invariant. Return its report and fault duration."""
     best, best_seconds = failed, _rounded(min(seconds, failed.virtual_seconds))
     enough_for_nothing = 0.0
     for _ in range(ATTEMPTS):
@@ -31,5 +31,5 @@ def shortest(failed: Report, seconds: float, run: Callable[[float], Report]) -> 
 
 
 def _rounded(seconds: float) -> float:
-    """Up to what a command line shows, so that typing it gives the same run."""
+    """Round up to the next millisecond, so that the printed command reproduces the run."""
     return int(seconds * 1000 + 1) / 1000

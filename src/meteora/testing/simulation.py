@@ -1,13 +1,13 @@
-"""One run: a cluster, its clients and its faults, from one seed.
+"""One simulated run: a cluster, its clients and its faults, all derived from one seed.
 
-1. Machines start; the first founds a cluster and the others join it, or all found it by `--initial-cluster`.
-2. Clients work and things break, for as long as the run is to last. A disaster may replace the cluster.
-3. Everything is mended, but for less than half of the voters, which may be lost for good, and are removed. Within a
-   bounded time a write must succeed, and all must come to hold the same bytes.
-4. The cluster must make progress, and then go quiet (`meteora.testing.progress`).
+1. The machines start. The first bootstraps a cluster and the others join, or all use `--initial-cluster`.
+2. Clients run under faults for the requested duration. A disaster may replace the cluster.
+3. All faults are healed. A minority of the voters may then be lost permanently and removed. Within a bounded time, a
+   write must succeed and all members must reach a byte-identical state.
+4. The cluster must make progress, and then go idle (`meteora.testing.progress`).
 5. The clients' histories are checked for linearizability.
 
-A `Story` has a size and faults of its own in the place of those that the seed would draw.
+A `Story` is a directed scenario, which replaces the random cluster size and faults with its own.
 """
 
 import asyncio
@@ -44,22 +44,22 @@ from meteora.testing.progress import RECOVERY_SECONDS, check_idle, check_puts, f
 from meteora.testing.system import simulated_system
 
 CROWDED_SESSIONS = 50
-"""Clients that the state machines remember in the runs that have a crowd."""
+"""The session limit of the state machines in runs with many short-lived clients."""
 
 USES = (
     *((release, False) for release in (FIRST_RELEASE, Release(LEVEL_OF_REVISIONS), OWN_RELEASE)),
     *((release, True) for release in (Release(LEVEL_OF_USERS), Release(LEVEL_OF_REVISIONS), OWN_RELEASE)),
 )
-"""The release that machines run at first, and whether clients and watchers use etcd's API: one of these."""
+"""Choices for the initial release and for whether the run has etcd API clients and watchers."""
 
 UPGRADE_SECONDS = 2.0
-"""Between the upgrades of two machines, at most."""
+"""Maximum seconds between the upgrades of two machines."""
 
 DISASTER_SECONDS = (3.0, 15.0)
-"""Seconds of faults before a disaster, from and to."""
+"""Minimum and maximum seconds of faults before a disaster."""
 
 ASK_SECONDS = 0.2
-"""Between two looks for leaders that are deposed and don't know it, and for an answer of one."""
+"""Seconds between checks for stale leaders, and the timeout of a read from one."""
 
 
 @dataclass(slots=True)
@@ -71,46 +71,46 @@ class Report:
     steps: int = 0
     operations: int = 0
     snapshots: int = 0
-    """That were installed."""
+    """Number of installed snapshots."""
     entries: int = 0
-    """That were committed, each of them the same for all."""
+    """Number of committed entries."""
     leaders: int = 0
-    """Terms that had one."""
+    """Number of terms that had a leader."""
     faults: Counter[str] = field(default_factory=Counter)
     failure: BaseException | None = None
 
     @property
     def invariant(self) -> str:
-        """Return the broken invariant; empty if there is none."""
+        """The name of the violated invariant; empty if the run passed."""
         if isinstance(self.failure, Violation):
             return str(self.failure).partition(":")[0]
         return "" if self.failure is None else f"no {type(self.failure).__name__}"
 
     @property
     def summary(self) -> str:
-        """The failure in one line."""
+        """The failure's type and message; empty if the run passed."""
         return "" if self.failure is None else f"{type(self.failure).__name__}: {self.failure}"
 
 
 @dataclass(frozen=True, slots=True)
 class Story:
-    """The plan of a run."""
+    """A directed scenario: the cluster settings and faults of a run."""
 
     break_things: Callable[[Cluster], Awaitable[None]]
-    """All that goes wrong. Network and disks are mended once it has ended, and who is down is started."""
+    """The function that injects the faults. Afterwards the simulation heals them and restarts stopped members."""
     machines: int = 5
     snapshot_catchup_entries: int = 5_000
-    """As `NodeSettings` has it."""
+    """The value of `NodeSettings.snapshot_catchup_entries` for all nodes."""
     first_release: Release = OWN_RELEASE
     """The release that machines run at first."""
     has_etcd_users: bool = False
     """Whether clients and watchers use etcd's API."""
     conditions: Conditions = field(default_factory=Conditions)
-    """These need `has_etcd_users`. After each disaster, `break_things` runs again."""
+    """The run's conditions, which require `has_etcd_users`. After each disaster, `break_things` runs again."""
 
 
 class Simulation:
-    """A run. The same seed, seconds and story give the same run, step by step."""
+    """A deterministic run: the same seed, duration and story produce the same steps."""
 
     def __init__(
         self,
@@ -119,14 +119,14 @@ class Simulation:
         write_trace: Callable[[str], None] | None = None,
         story: Story | None = None,
     ) -> None:
-        """For `seconds` what the seed draws goes wrong; or a `story`, for as long as it takes."""
+        """Prepare a run with `seconds` of random faults, or with a `story` that runs to completion."""
         self.seed = seed
         self._story = story
         self._seconds = seconds
         self._random = Random(seed)
-        self._loop = SimulatedLoop()  # type: ignore[abstract]  # what it leaves out needs an operating system
+        self._loop = SimulatedLoop()  # type: ignore[abstract]  # the omitted methods need an operating system
         self.cluster = Cluster(self._loop, self._random, write_trace)
-        # Not drawn, so that all else of a seed is what it would be without.
+        # Derived without the random generator, so that the seed's other choices are unaffected.
         self.cluster.lease_reads = seed % 4 == 0
         if story is None:
             self.cluster.first_release, self._has_etcd_users = self.cluster.upgrades.choice(USES)
@@ -141,13 +141,13 @@ class Simulation:
         self._etcd_users: EtcdUsers | None = None
         self._batching: BatchingClient | None = None
         self._stranger: asyncio.Task[None] | None = None
-        """Reads without a login, in a run with auth."""
+        """The task that sends unauthenticated reads, in a run with auth enabled."""
 
     def run(self) -> Report:
-        """Run to the end, or to the first thing that must not be."""
+        """Run to completion or to the first failure, and return the report."""
         report = Report(self.seed, faults=self.cluster.faults)
-        # Collect the objects and files of the last run, and turn the collector off: a collection would run destructors
-        # at moments that no seed decides.
+        # Collect the previous run's objects and files, then disable the garbage collector, which would run destructors
+        # at nondeterministic times.
         gc.collect()
         gc.disable()
         gc.freeze()
@@ -157,7 +157,7 @@ class Simulation:
                 simulated_system(self.cluster),
             ):
                 self._loop.run_until_complete(self._main())
-        except Exception as failure:  # noqa: BLE001  whatever it is, it is what was looked for
+        except Exception as failure:  # noqa: BLE001  any exception is a finding
             report.failure = failure
         finally:
             self._forget_clients()
@@ -227,7 +227,7 @@ class Simulation:
         return nemesis
 
     async def _live_until(self, disaster: Disaster, seconds: float, disasters: Disasters, apis: Apis) -> None:
-        """Use and break the cluster for some seconds, then replace it. Only the application follows."""
+        """Run clients and faults for `seconds`, then replace the cluster. These clients stop with the old one."""
         old = self.cluster
         await disasters.back_up(old, old.leader() or old.running()[0])
         self._start_clients(apis)
@@ -281,10 +281,10 @@ class Simulation:
         self._operations += 0 if self._etcd_users is None else self._etcd_users.requests
         self._clients, self._etcd_users, self._batching = [], None, None
 
-    # Beside the faults
+    # Tasks that run alongside the faults
 
     async def _upgrade(self) -> None:
-        """Have all machines run this release."""
+        """Upgrade the machines to the current release one by one, in runs with etcd API clients."""
         if self._etcd_users is None:
             return
         await asyncio.sleep(self._random.uniform(0, self._seconds / 3))
@@ -294,7 +294,7 @@ class Simulation:
                 await asyncio.sleep(self._random.uniform(0, UPGRADE_SECONDS))
 
     async def _ask_old_leaders(self) -> None:
-        """Read where somebody still leads while another one does already: clients alone are rarely there in time."""
+        """Read from stale leaders while a newer leader exists. Regular clients rarely hit that short window."""
         while True:
             await asyncio.sleep(ASK_SECONDS)
             leaders = [machine for machine in self.cluster.machines.values() if machine.is_up and machine.is_leader]
@@ -335,7 +335,7 @@ class Simulation:
 
         await until(self.cluster, lambda: self._has_settled() or needs_help(), "settled cluster")
         for machine in self._stranded():
-            machine.restart()  # Only an operator can tell it the new addresses.
+            machine.restart()  # Only an operator can supply the new addresses.
         await until(self.cluster, self._has_settled, "settled cluster")
         await finish(self.cluster, nemesis.lose_some(self._voters()), "removal of the lost members")
         await until(self.cluster, self._has_settled, "settled cluster")
@@ -361,7 +361,7 @@ class Simulation:
             outcome = await client.operate(OperationKind.PUT, b"key0", 10.0)
             may_lack_session = turn == 0 and self.cluster.max_sessions == CROWDED_SESSIONS
             if may_lack_session and outcome is Outcome.UNKNOWN and client.was_expired:
-                # A busy leader drops a long proposal, and a retry needs a session. A new, short write must succeed.
+                # A busy leader drops a large proposal, and a retry needs a session. A new, small write must succeed.
                 outcome = await client.operate(OperationKind.DELETE, b"key0", 10.0)
             if outcome is not Outcome.DONE:
                 raise Violation(f"progress: a write to a healthy cluster is {outcome.value}; {self.cluster.describe()}")
@@ -373,19 +373,19 @@ class Simulation:
             await self._etcd_users.read_everywhere()
 
     def _members(self) -> list[Machine]:
-        """The machines that the leader counts as members."""
+        """Return the machines that the leader lists as members."""
         leader = self.cluster.leader()
         ids = leader.node.members.by_id if leader is not None and leader.node is not None else {}
         return [self.cluster.machines[node_id] for node_id in ids]
 
     def _voters(self) -> list[Machine]:
-        """The machines that the leader counts as voters."""
+        """Return the machines that the leader lists as voters."""
         leader = self.cluster.leader()
         assert leader is not None
         return [self.cluster.machines[node_id] for node_id in sorted(leader.configuration.voters)]
 
     def _has_settled(self) -> bool:
-        """Whether each machine that is up is a member, with its own address and the role that it is to have."""
+        """Return whether the members are exactly the running machines, with current addresses and final roles."""
         leader = self.cluster.leader()
         if leader is None or leader.node is None:
             return False
@@ -393,10 +393,10 @@ class Simulation:
         up = {machine.node_id for machine in self.cluster.machines.values() if machine.is_up}
         to_promote = {node_id for node_id in members.configuration.learners if members.by_id[node_id].promote}
         moved = {each for each in members.by_id if members.by_id[each].raft_address != self._address_of(each)}
-        # After a swap, a member counts as a voter before it can vote.
+        # After an in-place migration, a member counts as a voter before it can vote.
         admitted = {each.node_id for each in self.cluster.running() if not each.is_stranger}
         is_complete = up == members.by_id.keys() == admitted and not moved and not to_promote
-        # Until a majority knows of a promotion, the new voter can't make up for the loss of the leader.
+        # Until a quorum knows of a promotion, the new voter can't compensate for the loss of the leader.
         knowing = {each.node_id for each in self.cluster.running() if each.configuration == members.configuration}
         return is_complete and not members.configuration.is_joint and members.configuration.has_majority(knowing)
 
@@ -404,7 +404,7 @@ class Simulation:
         return self.cluster.machines[node_id].raft_address
 
     def _agrees(self) -> bool:
-        """All members have applied all of the log, and hold the same."""
+        """Return whether all members have applied the whole log. If so, check that their data is identical."""
         members = self._members()
         nodes = [machine.node.status() for machine in members if machine.node is not None]
         if len(nodes) < len(members) or len({each.applied_index for each in nodes}) != 1:
@@ -416,7 +416,7 @@ class Simulation:
 
 
 async def _cancel(task: asyncio.Task[None]) -> None:
-    """End a task, and raise its error if it has failed before."""
+    """Cancel a task, and raise its exception if it had already failed."""
     task.cancel()
     with suppress(asyncio.CancelledError):
         await task

@@ -1,7 +1,7 @@
-"""Snapshots on the simulated network: the real sender and the real receiver, on a call that is a model.
+"""Snapshot transfer between the real sender and receiver, over a simulated gRPC call.
 
-A call is as gRPC's: what is sent arrives in order, or the call breaks. A loss breaks it, but both ends hear of it only
-after a while; so do they of a process that is gone, or of a cut. A chunk may arrive spoilt.
+As in gRPC, messages arrive in order or the call breaks. Packet loss, a partition or a dead process breaks the call, but
+both ends detect this only after a delay. A chunk may arrive corrupted.
 """
 
 import asyncio
@@ -24,32 +24,32 @@ from meteora.transport.interface import Identity, OutgoingSnapshot, SnapshotChun
 from meteora.transport.snapshots import SnapshotCall, send_over
 
 KEEPALIVE_SECONDS: Final = (0.1, 4.0)
-"""Until both ends find out that a call is broken, from and to: the real ones ping one another every two seconds."""
+"""Minimum and maximum seconds until both ends detect a broken call. Real nodes detect it with keepalive pings."""
 
 PIECES_OF_A_CHUNK: Final = 16
-"""A chunk is sent in so many parts at most, however small they are to be: each is read from the disk again."""
+"""Divisor that sets a piece's minimum size relative to the chunk read, because each piece rereads the disk."""
 
 
 class Line(Medium, Protocol):
-    """The network, as far as a call knows it."""
+    """The subset of the network that a snapshot call uses."""
 
     random: Random
 
     def passes(self, sender: str, receiver: str) -> bool:
-        """Whether a single packet gets from one address to the other now."""
+        """Decide whether a packet gets through."""
 
     def delay_seconds(self) -> float:
-        """How long a packet takes."""
+        """Return a random packet latency."""
 
     def spoils(self) -> bool:
-        """Whether a chunk arrives spoilt."""
+        """Decide whether a chunk is corrupted in transit."""
 
     def snapshot_receiver(self, address: str) -> "SnapshotEndpoint | None":
         """Return the receiver of snapshots at this address."""
 
 
 class SnapshotEndpoint:
-    """The end of a node that takes snapshots from others, until it is closed."""
+    """A node's endpoint for incoming snapshots."""
 
     def __init__(self, process: Process, receiver: PeerReceiver) -> None:
         self.process = process
@@ -57,7 +57,7 @@ class SnapshotEndpoint:
         self._handlers: dict[asyncio.Task[None], None] = {}
 
     def serve(self, call: "_Call") -> None:
-        """Answer a call, in the process."""
+        """Start the handler for a call. This runs in the receiver's process."""
         if call.is_over:
             return
         handler = call.handler = asyncio.ensure_future(call.answer(self.receiver))
@@ -70,7 +70,7 @@ class SnapshotEndpoint:
             handler.result()
 
     async def close(self) -> None:
-        """End the calls that are being answered."""
+        """Cancel the active handlers, and wait for them."""
         for handler in self._handlers:
             handler.cancel()
         while self._handlers:
@@ -87,13 +87,13 @@ async def send_snapshot(
     address: str,
     chunk_bytes: int,
 ) -> None:
-    """Send a snapshot to a peer, in chunks of about so many bytes. Raises as the real one does."""
+    """Send a snapshot to a peer in chunks of about `chunk_bytes`. Raises the real sender's errors."""
     call = _Call(line, process, identity, address)
     await send_over(cast(SnapshotCall, call), identity, peer, _InPieces(snapshot, chunk_bytes))
 
 
 class _InPieces:
-    """A snapshot in smaller chunks than the real ones, which hold all of a small state."""
+    """A wrapper that splits a snapshot into smaller chunks, because a small state fits in one real chunk."""
 
     def __init__(self, snapshot: OutgoingSnapshot, max_bytes: int) -> None:
         self.term = snapshot.term
@@ -102,7 +102,7 @@ class _InPieces:
         self._max_bytes = max_bytes
 
     async def read(self, position: SnapshotPosition) -> tuple[SnapshotChunk, SnapshotPosition] | None:
-        """As `OutgoingSnapshot`."""
+        """Return the chunk at `position` and the next position, or None at the end."""
         found = await self._snapshot.read(position)
         if found is None:
             return None
@@ -115,7 +115,7 @@ class _InPieces:
 
 
 class _Aborted(Exception):
-    """The receiver wants nothing of it; the message says why."""
+    """The receiver's rejection of a call, with the reason as its message."""
 
 
 class _Context:
@@ -136,7 +136,7 @@ class _Context:
 
 
 class _Queue:
-    """Messages that have arrived at one end and were not read. Ends once."""
+    """The unread messages at one end of a call. After `end`, new messages are dropped."""
 
     def __init__(self) -> None:
         self._items: deque[Any] = deque()
@@ -157,7 +157,7 @@ class _Queue:
             self._waiter.set_result(None)
 
     async def next(self) -> Any:
-        """The next item; None at the end."""
+        """Wait for the next item and return it, or None at the end."""
         while not self._items:
             if self.is_ended:
                 return None
@@ -176,7 +176,7 @@ class _Queue:
 
 
 class _Direction:
-    """One way of a call: in order, until something is lost."""
+    """One direction of a call. It delivers in order, and stops after the first loss."""
 
     def __init__(self, line: Line, sender: str, receiver: str) -> None:
         self._line = line
@@ -185,7 +185,7 @@ class _Direction:
         self.is_cut = False
 
     def carry(self, process: Process, callback: Callable[..., object], *arguments: object) -> None:
-        """Call back in `process` when it has arrived, if ever."""
+        """Run a callback in `process` after the network delay, unless this direction is broken."""
         self.is_cut = self.is_cut or not self._line.passes(*self._ends)
         if not self.is_cut:
             now = self._line.loop.now
@@ -194,7 +194,7 @@ class _Direction:
 
 
 class _Call:
-    """One call: to the sender what gRPC gives it, to the receiver what comes in."""
+    """A snapshot call, which acts as the sender's gRPC call object and feeds the receiver's request stream."""
 
     def __init__(self, line: Line, process: Process, identity: Identity, address: str) -> None:
         self._line = line
@@ -235,7 +235,7 @@ class _Call:
             self.is_over = True
             self._line.loop.call_in(self._line.loop.outside, self._line.delay_seconds(), self._hang_up)
 
-    # On the way
+    # In transit
 
     def _arrive(self, part: peer_pb2.SnapshotPart) -> None:
         endpoint = self._line.snapshot_receiver(self._address)
@@ -249,7 +249,7 @@ class _Call:
             self._line.loop.run_in(endpoint.process, self._parts.push, part)
 
     def _end(self, details: str) -> None:
-        """In the sender's process."""
+        """End the response stream. This runs in the sender's process."""
         self._details = self._details or details
         self._answers.end()
 
@@ -258,7 +258,7 @@ class _Call:
         self._line.loop.call_in(self._line.loop.outside, seconds, self._look)
 
     def _look(self) -> None:
-        """Whether both ends are still there, and reach one another."""
+        """Break the call if either end is gone or a packet was lost. Otherwise schedule the next check."""
         if self.is_over:
             return
         is_gone = self._line.snapshot_receiver(self._address) is not self._endpoint
@@ -276,7 +276,7 @@ class _Call:
     # The receiver's end
 
     async def answer(self, receiver: PeerReceiver) -> None:
-        """Take what comes, and say what is wanted."""
+        """Run the real receiver on the incoming chunks, and send its responses back."""
         details = ""
         try:
             context = cast(Any, _Context(self._identity))

@@ -1,4 +1,4 @@
-"""Loads the sources of a node where compiled modules lie beside them: simulations replace parts of it in memory."""
+"""An import hook that prefers sources to compiled modules, because simulations patch the code in memory."""
 
 import sys
 from collections.abc import Sequence
@@ -8,7 +8,7 @@ from types import ModuleType
 
 
 class _Sources(MetaPathFinder):
-    """Finds no compiled modules of Meteora."""
+    """A finder that resolves Meteora's modules to their source files."""
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
@@ -20,10 +20,10 @@ class _Sources(MetaPathFinder):
 
 
 def load_sources() -> None:
-    """Load modules from their sources from now on.
+    """Import Meteora's modules from source from now on, unless `meteora.raft` is already loaded.
 
-    Modules that are loaded stay as they are. A client has loaded `http2` alone, which needs none of a node's modules.
-    All of these need `raft`: once that is loaded, compiled modules could meet sources that they don't fit.
+    Loaded modules are unaffected. A client loads only the compiled `http2`, which needs no node module. All node
+    modules depend on `raft`, so switching after it is loaded could mix compiled modules with incompatible sources.
     """
     if "meteora.raft" not in sys.modules:
         sys.meta_path.insert(0, _Sources())

@@ -1,7 +1,7 @@
-"""Clients that change a few keys and undo their changes, and the plain model that each undo must follow.
+"""Clients that change a few keys and undo their changes, and the reference model for undo.
 
-These clients alone write their keys, and each of their writes has a new value. So every other revision of these keys is
-the end of a lease, or an undo. It must then be all of a plan that was sent, on keys that are still as planned.
+Only these clients write these keys, and each write has a new value. Any other revision of the keys is therefore a lease
+expiry, a lease revocation or an undo. An undo must apply a whole submitted plan, to keys unchanged since the plan.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ PREFIXES: Final = (b"undo/", b"undo/a")
 KEYS: Final = (b"undo/a", b"undo/a\x00", b"undo/ab", b"undo/b", b"undo/c")
 
 ASK_SECONDS: Final = (0.0, 0.0, 0.5)
-"""Between a plan and its undo: one of these."""
+"""Choices for the seconds between a plan and its undo."""
 
 _SKIPPED: Final = (history_pb2.LEASED, history_pb2.CHANGED)
 
@@ -51,7 +51,7 @@ def _is_changed(model: Model, key: bytes, after: int, until: int) -> bool:
 
 
 class Undos:
-    """All plans and undos of a run."""
+    """A checker for all plans and undos of a run."""
 
     def __init__(self, replay: Replay) -> None:
         self._replay = replay
@@ -66,7 +66,7 @@ class Undos:
         return self._replay.model
 
     def check_plan(self, request: history_pb2.UndoReq, reply: history_pb2.PlanUndoReply, known_revision: int) -> None:
-        """Check a plan. It has to know `known_revision`, which was there before the request."""
+        """Check a plan against the model. `known_revision` is the latest revision at the time of the request."""
         if not known_revision <= reply.planned_at <= self._replay.revision:
             self._fail(f"revision {known_revision} existed before the plan {reply}")
         if list(reply.steps) != (expected := model_plan(self._model, request)):
@@ -88,7 +88,7 @@ class Undos:
                 self._fail(f"{request} is refused for {reply.conflicts}, and others have changed {changed}")
 
     def check_revisions(self) -> None:
-        """Check the undos without an answer, and those that were refused, once all is over."""
+        """Check at the end of a run that each unexplained revision matches an undo with an unknown outcome."""
         model, values = self._replay.model, set[bytes]()
         for revision in model.changed_keys if model else ():
             changes = [each for each in self._model.changes(revision) if each.key in KEYS]
@@ -101,13 +101,13 @@ class Undos:
                 self._fail(f"revision {revision} matches no undo with an unknown outcome: {changes}")
 
     def _values(self, request: history_pb2.UndoReq) -> Mapping[bytes, bytes | None]:
-        """Return the values that an undo gives to keys; None for a key that it deletes."""
+        """Return the value that an undo writes to each key, or None for a key that it deletes."""
         then = self._model.history[request.to_revision or request.revision - 1]
         keys = (step.key for step in model_plan(self._model, request) if step.action not in _SKIPPED)
         return {key: then[key].value if key in then else None for key in keys}
 
     def _made(self, request: history_pb2.UndoReq, revision: int) -> bool:
-        """Return whether a revision is all of an undo, and nobody has changed its keys since the plan."""
+        """Return whether a revision applies exactly this undo, to keys that were unchanged since the plan."""
         changes = list(self._model.changes(revision))
         is_as_planned = revision > request.planned_at and not any(
             _is_changed(self._model, key, request.planned_at, revision - 1) or (new and new.lease)
@@ -120,7 +120,7 @@ class Undos:
 
 
 class UndoClient(EtcdClient):
-    """A client that undoes its own revisions, and returns the keys that it shares with others to earlier states."""
+    """A client that undoes its own revisions, and reverts shared key prefixes to earlier revisions."""
 
     def __init__(self, apis: Apis, number: int, answers: Answers, undos: Undos) -> None:
         super().__init__(apis, number, answers)
@@ -134,7 +134,7 @@ class UndoClient(EtcdClient):
         for key in (first, *others):
             if key == first or random.random() < 0.5:
                 put = self._requests.put(key, is_plain=True)
-                # After a restore the clients count anew, and the keys keep their values.
+                # Keep values unique: after a restore, the clients' counters restart but the old values remain.
                 put.value += b"%d" % self._undos.first_revision
                 request.success.add(request_put=put)
             else:

@@ -1,7 +1,7 @@
-"""Watchers that go from node to node: each must see exactly what the log says, once and in order.
+"""Watchers that move between nodes. Each must see the log's events exactly once and in order.
 
-A watcher does what clients of etcd do: after a break it resumes after the last header's revision. So each header is
-a promise that no event up to its revision is still to come. The fragments of a response count as one response.
+Like an etcd client, a watcher resumes after the last header's revision when it reconnects. Each header therefore
+guarantees that all events up to its revision were delivered. The fragments of a response count as one response.
 """
 
 import asyncio
@@ -23,28 +23,28 @@ from meteora.testing.logins import EtcdLogin
 from meteora.testing.requests import ALL, ENDS, KEYS
 
 MAX_WATCHES: Final = 3
-"""Watches of one call."""
+"""Maximum number of watches on one stream."""
 
 CALL_SECONDS: Final = (0.5, 5.0, 60.0)
-"""The length of a call, on average: one of these."""
+"""Choices for the mean duration of a stream, in seconds."""
 
 PAUSE_SECONDS: Final = (0.0, 0.0, 0.3, 2.0)
-"""Between two responses that a watcher reads: one of these for each call."""
+"""Choices for the maximum seconds that a watcher pauses after a response. Each stream picks one."""
 
 POLL_SECONDS: Final = 0.2
 ASK_RATE: Final = 0.1
-"""How often a watcher that has read a response asks for a promise."""
+"""Probability that a watcher sends a progress request after reading a response."""
 
 WatchCall = BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
 
 EVERYTHING: Final = -1
-"""The id in a promise for all watches of a call."""
+"""The watch id of a progress notification that covers all watches on a stream."""
 
 _LACKS_LOGIN: Final = ("user name is empty", "invalid auth token")
 
 
 class _Watch:
-    """One range, and how much of its changes is known."""
+    """A watched range and its progress."""
 
     def __init__(self, cluster: Cluster, number: int) -> None:
         choose = cluster.random.choice
@@ -58,18 +58,18 @@ class _Watch:
             prev_kv=choose((False, True)),
             fragment=choose((False, True)),
         )
-        """Its start is the first revision that is not known; 0 before the first call."""
+        """The create request. `start_revision` is the first unseen revision, or 0 until the watch is created."""
         self._keyspace = cluster.keyspace
         self._fragments: list[rpc_pb2.WatchResponse] = []
-        """The parts of an incomplete response."""
+        """The fragments of an incomplete response."""
 
     def begin(self) -> rpc_pb2.WatchRequest:
-        """Return the request for all that is not known."""
+        """Return the request that creates or resumes the watch."""
         self._fragments.clear()
         return rpc_pb2.WatchRequest(create_request=self.request)
 
     def missing(self, last_revision: int) -> Iterator[kv_pb2.Event]:
-        """Return the events up to a revision that are not known."""
+        """Yield the expected events up to `last_revision` that the watch has not received."""
         model = self._keyspace.model
         assert model is not None
         for revision in range(max(self.request.start_revision, 2), last_revision + 1):
@@ -89,7 +89,7 @@ class _Watch:
         )
 
     def take(self, response: rpc_pb2.WatchResponse) -> None:
-        """Check a response, and note what is known by it."""
+        """Check a response, and advance the watch's progress."""
         revision = response.header.revision
         if response.fragment or self._fragments:
             self._take_fragment(response)
@@ -126,7 +126,7 @@ class _Watch:
         self.take_promise(header_revision)
 
     def take_promise(self, revision: int) -> None:
-        """Take note that no event up to a revision is still to come."""
+        """Check that all events up to `revision` were delivered, and advance past it."""
         if revision > self._keyspace.revision or any(self.missing(revision)):
             self._fail(f"progress up to revision {revision} was reported too early")
         self.request.start_revision = max(self.request.start_revision, revision + 1)
@@ -155,11 +155,11 @@ class Watcher:
         self._is_over = False
         self._is_patient = True
         self._asked_at: deque[int] = deque()
-        """The revisions that were there when the watcher asked for promises that have not come."""
+        """The latest revision at the time of each outstanding progress request."""
         self._watching: asyncio.Task[None] | None = None
 
     def start(self) -> None:
-        """Begin to watch."""
+        """Start watching."""
         self._cluster.loop.call_in(self._process, 0.0, self._begin)
 
     def _begin(self) -> None:
@@ -170,12 +170,12 @@ class Watcher:
         self._is_patient = False
 
     def is_complete(self) -> bool:
-        """Return whether nothing is missing."""
+        """Return whether every watch has received all events up to the latest revision."""
         revision = self._cluster.keyspace.revision
         return all(each.request.start_revision and not any(each.missing(revision)) for each in self._watches.values())
 
     async def stop(self) -> None:
-        """End the last call."""
+        """Stop watching, and wait for the current stream to close."""
         self._is_over = True
         assert self._watching is not None
         await self._watching
@@ -225,7 +225,7 @@ class Watcher:
             else:
                 created.add(response.watch_id)
             return
-        # Questions may share an answer.
+        # Several progress requests may share one response.
         if not self._asked_at or response.header.revision < self._asked_at.popleft():
             self._cluster.keyspace.fail(
                 "watches see what the log says", f"unrequested or stale progress notification: {response}"
