@@ -193,7 +193,7 @@ class Http1Connection:
         if self._is_idle:
             self._close()
         else:
-            self.refuse(408, "the request did not come in time")
+            self.refuse(408, "timed out waiting for the request")
 
     def _wait(self, seconds: float) -> None:
         self._waits_since = self._loop.time()
@@ -246,10 +246,10 @@ class Http1Connection:
             self._is_leaving = True
         stated = b"0" if is_chunked else fields.get(b"content-length", b"0")
         if head.http_version not in {b"1.0", b"1.1"}:
-            self.refuse(505, "this is HTTP/1.1; HTTP/2 begins with its preface")
+            self.refuse(505, "unsupported HTTP version: use HTTP/1.1, or start HTTP/2 with its connection preface")
         elif _size_of(head) > MAX_HEAD_BYTES:
             # h11 checks the length only of heads that arrive in pieces.
-            self.refuse(431, f"the first line and the headers have at most {MAX_HEAD_BYTES} bytes")
+            self.refuse(431, f"the request line and headers exceed {MAX_HEAD_BYTES} bytes")
         elif int(stated) > self._max_body_bytes:
             self._refuse_body()
 

@@ -64,7 +64,7 @@ class ClientConnection(Connection):
     def request_encoded(self, block: bytes) -> ClientStream:
         """Begin a request whose headers are encoded. Raises `StreamEnded` if the connection takes none."""
         if not self.has_stream_capacity:
-            raise StreamEnded("the connection takes no more requests", ErrorCode.REFUSED_STREAM)
+            raise StreamEnded("the connection is not accepting new requests", ErrorCode.REFUSED_STREAM)
         stream = ClientStream(self, self._next_id, self._peer_stream_window)
         self._next_id += 2
         self._is_refusing = self._next_id > MAX_STREAM_ID
@@ -92,7 +92,9 @@ class ClientConnection(Connection):
         stream = self.streams.get(stream_id)
         if stream is None:
             if not self._is_known(stream_id):
-                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"headers on stream {stream_id}, which is not ours")
+                raise ConnectionFault(
+                    ErrorCode.PROTOCOL_ERROR, f"headers on stream {stream_id}, which was never opened"
+                )
             return  # Headers in transit, on a stream that this end has reset.
         assert isinstance(stream, ClientStream)
         if stream.is_remote_done:
@@ -127,7 +129,7 @@ class ClientConnection(Connection):
     def _on_goaway(self, last_stream_id: int, code: int, reason: bytes) -> None:
         self._is_refusing = True
         self.last_seen_id = last_stream_id
-        ending = StreamEnded(reason.decode(errors="replace") or "the server ends the connection", code)
+        ending = StreamEnded(reason.decode(errors="replace") or "the server is closing the connection", code)
         for stream in [each for each in self.streams.values() if each.id > last_stream_id]:
             self._forget(stream)
             stream.end(ending)
@@ -136,7 +138,7 @@ class ClientConnection(Connection):
         if key == Setting.MAX_CONCURRENT_STREAMS:
             self._max_streams = value
         elif key == Setting.ENABLE_PUSH and value:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "servers push to nobody who did not ask for it")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "a server must not set ENABLE_PUSH to 1")
 
 
 async def connect(

@@ -94,8 +94,8 @@ class Connection(Sender):
             if self.is_in_program:
                 raise
             # After a bug, the peer must get an answer, too.
-            _log.exception("connection ended by an internal error")
-            self.fail(ErrorCode.INTERNAL_ERROR, "an error of this end")
+            _log.exception("connection closed after an internal error")
+            self.fail(ErrorCode.INTERNAL_ERROR, "internal error")
         if self._out:
             self.flush()
 
@@ -199,7 +199,9 @@ class Connection(Sender):
             if stream_id > MAX_WINDOW_BYTES:
                 stream_id &= MAX_WINDOW_BYTES
             if length > MAX_FRAME_BYTES:
-                raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"a frame of {length} bytes")
+                raise ConnectionFault(
+                    ErrorCode.FRAME_SIZE_ERROR, f"a frame of {length} bytes exceeds the maximum frame size"
+                )
             start = position + HEAD_BYTES
             position_after = start + length
             if position_after > size:
@@ -276,22 +278,22 @@ class Connection(Sender):
             case frames.PRIORITY:
                 self._take_priority(stream_id, payload)
             case frames.PUSH_PROMISE:
-                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "pushes were not asked for")
+                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "unexpected PUSH_PROMISE: push is disabled")
             case _:
                 pass  # Section 4.1: frames of unknown kinds are ignored.
 
     def _ensure_order(self, kind: int, stream_id: int) -> None:
         # A server rejects a client by a GOAWAY without settings.
         if not self._has_settings and kind not in (SETTINGS, GOAWAY):
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "the first frame is no SETTINGS")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "the first frame is not SETTINGS")
         partial_headers = self._partial_headers
         if partial_headers is not None and (kind != CONTINUATION or stream_id != partial_headers.stream_id):
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "headers that were not finished")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "incomplete header block: expected CONTINUATION")
 
     def _take_continuation(self, flags: int, payload: bytes) -> None:
         headers = self._partial_headers
         if headers is None:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "headers go on that have not begun")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "CONTINUATION without an open header block")
         headers.add(payload)
         if flags & END_HEADERS:
             self._partial_headers = None
@@ -317,12 +319,12 @@ class Connection(Sender):
         if stream_id == 0:
             self.send_window += increment
             if increment == 0 or self.send_window > MAX_WINDOW_BYTES:
-                raise ConnectionFault(code, "a window that is none")
+                raise ConnectionFault(code, "invalid window increment")
             self._pump_waiting()
         elif stream is not None:
             stream.send_window += increment
             if increment == 0 or stream.send_window > MAX_WINDOW_BYTES:
-                self._refuse(stream, code, "a window that is none")
+                self._refuse(stream, code, "invalid window increment")
             elif stream.queue:
                 self.pump(stream)
         elif not self._is_known(stream_id):
@@ -348,10 +350,10 @@ class Connection(Sender):
                 self._resize_windows(value)
             case Setting.MAX_FRAME_SIZE:
                 if not MIN_FRAME_BYTES <= value < 1 << 24:
-                    raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"frames of {value} bytes")
+                    raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"invalid MAX_FRAME_SIZE of {value} bytes")
                 self.max_send_bytes = min(value, MAX_FRAME_BYTES)
             case Setting.ENABLE_PUSH if value > 1:
-                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"ENABLE_PUSH is {value}, and neither 0 nor 1")
+                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"ENABLE_PUSH is {value}, but must be 0 or 1")
             case Setting.HEADER_TABLE_SIZE:
                 if value < frames.DEFAULT_TABLE_BYTES:
                     # The peer must learn that the table is smaller, although this end never uses it.
@@ -363,12 +365,14 @@ class Connection(Sender):
     def _resize_windows(self, window_bytes: int) -> None:
         """Apply the peer's new initial window to all streams (section 6.9.2)."""
         if window_bytes > MAX_WINDOW_BYTES:
-            raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, f"a window of {window_bytes} bytes")
+            raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, f"a window of {window_bytes} bytes exceeds the maximum")
         difference, self._peer_stream_window = window_bytes - self._peer_stream_window, window_bytes
         for stream in self.streams.values():
             stream.send_window += difference
             if stream.send_window > MAX_WINDOW_BYTES:
-                raise ConnectionFault(ErrorCode.FLOW_CONTROL_ERROR, f"a window of {stream.send_window} bytes")
+                raise ConnectionFault(
+                    ErrorCode.FLOW_CONTROL_ERROR, f"a window of {stream.send_window} bytes exceeds the maximum"
+                )
             if stream.queue:
                 self._waiting[stream.id] = stream
 
@@ -383,14 +387,14 @@ class Connection(Sender):
     def _take_rst_stream(self, stream_id: int, payload: bytes) -> None:
         _ensure_size(RST_STREAM, len(payload) == 4)
         if not self._is_known(stream_id):
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"the end of stream {stream_id}, which was never opened")
+            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"RST_STREAM on stream {stream_id}, which was never opened")
         stream = self.streams.get(stream_id)
         if stream is not None:
             # A client ends a watch or a single renewal this way. The work for a stream that it has read was not wasted.
             if stream.queue or not stream.has_sent:
                 self._on_reset()
             self._forget(stream)
-            stream.end(StreamReset("the peer gave it up", frames.code_of(payload)))
+            stream.end(StreamReset("the peer reset the stream", frames.code_of(payload)))
 
     # Methods that differ between the two ends
 
@@ -453,9 +457,9 @@ def _block_in(flags: int, payload: bytes) -> bytes:
 
 def _ensure_size(kind: int, condition: bool) -> None:
     if not condition:
-        raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"a frame of kind {kind} of the wrong length")
+        raise ConnectionFault(ErrorCode.FRAME_SIZE_ERROR, f"invalid length for frame type {kind}")
 
 
 def _ensure_stream(kind: int, condition: bool) -> None:
     if not condition:
-        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"a frame of kind {kind} on the wrong stream")
+        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"invalid stream id for frame type {kind}")

@@ -144,5 +144,5 @@ def settings_of(payload: bytes) -> list[tuple[int, int]]:
 def without_padding(payload: bytes) -> bytes:
     """Return the payload of a frame that is flagged `PADDED`. Raise `ConnectionFault` if there is too much padding."""
     if not payload or payload[0] >= len(payload):
-        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "more padding than frame")
+        raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "padding exceeds the frame payload")
     return payload[1 : len(payload) - payload[0]]

@@ -56,7 +56,7 @@ class HeaderDecoder:
     def fields(self, block: bytes) -> list[Field]:
         """Do the same as `decode`, and return the headers as fields."""
         if len(block) > MAX_HEADERS_BYTES:
-            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"headers of more than {MAX_HEADERS_BYTES} bytes")
+            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"headers exceed {MAX_HEADERS_BYTES} bytes")
         fields: list[Field] = []
         size_bytes = self._at = 0
         while self._at < len(block):
@@ -170,4 +170,4 @@ def _from_huffman(block: bytes, start: int, end: int) -> bytes:
 
 
 def _malformed() -> ConnectionFault:
-    return ConnectionFault(ErrorCode.COMPRESSION_ERROR, "headers that can't be read, or are too many")
+    return ConnectionFault(ErrorCode.COMPRESSION_ERROR, "malformed or oversized header block")

@@ -46,7 +46,7 @@ class Keepalive:
             self._limit_seconds = 2 * self._seconds + (0.0 if self._delay is None else self._delay())
             self._ping()
         elif self._silent_checks and silent_seconds >= self._limit_seconds:
-            self._disconnect(f"nothing was heard for {silent_seconds:g} s")
+            self._disconnect(f"no data received for {silent_seconds:g} s")
             return
         self.has_heard = False
         self.timer = self._loop.call_later(self._seconds, self._check)

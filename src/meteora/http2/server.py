@@ -196,7 +196,7 @@ class ServerConnection(Responder):
         if self._is_paused:
             self.abort()  # The client would not read the reason.
         else:
-            self.fail(ErrorCode.ENHANCE_YOUR_CALM, "this node keeps too much for its clients already")
+            self.fail(ErrorCode.ENHANCE_YOUR_CALM, "this node's client buffers are full")
 
     # The end
 
@@ -328,7 +328,7 @@ class ServerConnection(Responder):
         if self._resets > MAX_RESETS:
             raise ConnectionFault(
                 ErrorCode.ENHANCE_YOUR_CALM,
-                f"more than {MAX_RESETS} requests given up, or frames with nothing in them, in {RESETS_SECONDS:g} s",
+                f"more than {MAX_RESETS} stream resets or empty frames in {RESETS_SECONDS:g} s",
             )
 
     # Requests
@@ -337,7 +337,9 @@ class ServerConnection(Responder):
         known = self._known.blocks.get(block)
         headers = None if known is not None else self._known.decode(block)
         if stream_id % 2 == 0:
-            raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"a client opened stream {stream_id}")
+            raise ConnectionFault(
+                ErrorCode.PROTOCOL_ERROR, f"a client opened stream {stream_id}, but client stream ids must be odd"
+            )
         if stream_id <= self._last_id:
             self._take_trailers(stream_id, headers, is_end=is_end)
             return
@@ -374,7 +376,7 @@ class ServerConnection(Responder):
         self._endpoint.requests[stream.known.route.is_reserved] += 1
         if is_end:
             if stream.known.content_length:
-                raise StreamFault(ErrorCode.PROTOCOL_ERROR, "a body that is shorter than its content-length")
+                raise StreamFault(ErrorCode.PROTOCOL_ERROR, "the body is shorter than its content-length")
             stream.is_remote_done = True
             stream.open()
         elif stream.known.route.whole is None:
@@ -404,7 +406,7 @@ class ServerConnection(Responder):
             stream.body_bytes > content_length or (is_end and stream.body_bytes != content_length)
         ):
             self.return_window(len(data))
-            self._refuse(stream, ErrorCode.PROTOCOL_ERROR, "a body of another length than its content-length")
+            self._refuse(stream, ErrorCode.PROTOCOL_ERROR, "the body length does not match its content-length")
             return
         if is_end:
             self.finish_remote(stream)

@@ -261,7 +261,7 @@ class ServerStream(Stream):
 
     def let_go(
         self,
-        reason: str = "this node keeps too much for its clients already: try again later",
+        reason: str = "this node's client buffers are full: try again later",
         code: ErrorCode = ErrorCode.ENHANCE_YOUR_CALM,
     ) -> None:
         """Drop the request at once to free memory, whether or not the client reads the reason."""

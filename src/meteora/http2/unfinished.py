@@ -75,7 +75,7 @@ class PartialHeaders:
         # Each frame counts, so that empty ones can't go on forever.
         self.size_bytes += HEAD_BYTES + len(part)
         if self.size_bytes > MAX_HEADERS_BYTES:
-            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"headers of more than {MAX_HEADERS_BYTES} bytes")
+            raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"headers exceed {MAX_HEADERS_BYTES} bytes")
         self._parts.append(part)
         if self._own is not None:
             self._own.note_block(HEAD_BYTES + len(part))

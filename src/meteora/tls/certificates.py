@@ -198,7 +198,9 @@ class Certificates:
         except OSError:
             return  # The file has just been removed; the next check reports that.
         if mode & _OTHERS:
-            _log.warning("others on this host can read a key: chmod o-rwx it", key=self.files.key, mode=f"{mode:03o}")
+            _log.warning(
+                "other users can read the key file: run chmod o-rwx on it", key=self.files.key, mode=f"{mode:03o}"
+            )
 
     def _note_expiry(self) -> None:
         now, loaded = datetime.now(UTC), self.current

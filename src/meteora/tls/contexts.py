@@ -49,7 +49,7 @@ class Restrictions(NamedTuple):
             usable = [_SUITES[name] for name in self.cipher_suites if name in _SUITES]
             if not usable:
                 raise ConfigurationError(
-                    f"--cipher-suites has no suite that a node uses: add one of {', '.join(_SUITES)}"
+                    f"--cipher-suites contains no supported suite: add one of {', '.join(_SUITES)}"
                 )
             context.set_ciphers(":".join(usable))
 

@@ -16,7 +16,7 @@ _OF_ANOTHER_HOST: Final = frozenset({62, 64})
 it."""
 
 _REFUSALS: Final = {
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": (Refusal.NO_CERTIFICATE, "the other end has shown no certificate"),
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": (Refusal.NO_CERTIFICATE, "the other end presented no certificate"),
     "UNSUPPORTED_PROTOCOL": (Refusal.VERSION, "the other end does not speak TLS 1.2 or later"),
     "VERSION_TOO_LOW": (Refusal.VERSION, "the other end does not speak TLS 1.2 or later"),
     "TLSV1_ALERT_PROTOCOL_VERSION": (Refusal.VERSION, "the two ends have no version of TLS in common"),
@@ -28,7 +28,7 @@ _REFUSALS: Final = {
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": (Refusal.NO_CERTIFICATE, "the other end requires a certificate"),
 }
 
-_HINT: Final = "; put that into its subjectAltName, or one of its names into --peer-allowed-names"
+_HINT: Final = "; add the host to its subjectAltName, or add one of its names to --peer-allowed-names"
 
 _OF_CERTIFICATES: Final = ("CERTIFICATE", "UNKNOWN_CA", "ACCESS_DENIED")
 
@@ -56,7 +56,7 @@ def failure_of(error: ssl.SSLError) -> TlsFailure:
     if is_alert and any(word in alert for word in _OF_CERTIFICATES):
         return TlsFailure(Refusal.REFUSED_BY_CLIENT, f"the other end rejected this certificate: {_spaced(alert)}")
     if is_alert:
-        return TlsFailure(Refusal.REFUSED_BY_CLIENT, f"the other end ended the handshake: {_spaced(alert)}")
+        return TlsFailure(Refusal.REFUSED_BY_CLIENT, f"the other end aborted the handshake: {_spaced(alert)}")
     return TlsFailure(Refusal.OTHER, f"TLS failed: {_spaced(reason) or 'OpenSSL gives no reason'}")
 
 

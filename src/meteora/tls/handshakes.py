@@ -77,7 +77,7 @@ class Handshakes:
             if len(self._begun) >= MAX_HANDSHAKES:
                 stalled = next(iter(self._begun))
                 del self._begun[stalled]
-                stalled.drop(Refusal.CROWDED_OUT, "the handshake has stalled, and others wait")
+                stalled.drop(Refusal.CROWDED_OUT, "the handshake stalled while other clients were waiting")
             layer = self._next()
             self._begun[layer] = asyncio.get_running_loop().time() + STALLED_SECONDS
             layer.take_turn()

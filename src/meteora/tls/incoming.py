@@ -56,7 +56,7 @@ class IncomingTls:
     def stop(self) -> None:
         """Close all connections whose handshakes are in progress."""
         for layer in tuple(self._under_way):
-            layer.drop(Refusal.DISCONNECTED, "this node stops")
+            layer.drop(Refusal.DISCONNECTED, "this node is stopping")
 
     def began(self, layer: TlsLayer) -> None:
         """Add a handshake that is in progress."""

@@ -168,7 +168,7 @@ class TlsLayer(asyncio.Protocol):
             self._transport.write(self._keeper.farewell(data, NO_TLS))
             self.fail(Refusal.PLAINTEXT, "the client does not speak TLS", lingers=True)
         elif kept_bytes + len(data) > MAX_HELLO_BYTES:
-            self.fail(Refusal.OTHER, f"the client's hello has more than {MAX_HELLO_BYTES} bytes")
+            self.fail(Refusal.OTHER, f"the ClientHello exceeds {MAX_HELLO_BYTES} bytes")
         else:
             self._incoming.write(data)
             if not kept_bytes:

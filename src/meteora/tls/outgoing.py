@@ -43,7 +43,8 @@ class OutgoingTls:
         certificate = layer.certificate
         if self.checks_host and certificate is not None and not certificate.hosts.include(host):
             raise TlsFailure(
-                Refusal.NAME_NOT_ALLOWED, f"its certificate is not valid for {host!r}: put that into its subjectAltName"
+                Refusal.NAME_NOT_ALLOWED,
+                f"its certificate is not valid for {host!r}: add the host to its subjectAltName",
             )
         if self.allowed_names and (certificate is None or not certificate.bears_one_of(self.allowed_names)):
             names = ", ".join(certificate.names) if certificate else "none"

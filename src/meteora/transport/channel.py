@@ -21,7 +21,7 @@ limit, anyone with access to the port could fill the receiver's memory."""
 def why_unreachable(error: OSError | ValueError) -> str:
     """Return why there is no connection, for people."""
     if isinstance(error, socket.gaierror):
-        return f"its name can't be looked up: {error.strerror}"
+        return f"can't resolve its host name: {error.strerror}"
     # asyncio's message would repeat the address.
     reason = os.strerror(error.errno) if isinstance(error, OSError) and error.errno else str(error)
     return f"can't connect: {reason}"

@@ -95,12 +95,12 @@ class IncomingEntries:
                 self._whole.append(entry)
                 self._whole_bytes += entry_bytes(entry)
         except CorruptEntry as error:
-            raise MalformedBatch(f"an entry in parts: {error}") from error
+            raise MalformedBatch(f"corrupt chunked entry: {error}") from error
 
     def take(self) -> Entry:
         """Remove and return the first complete entry. Raise `MalformedBatch` if there is none."""
         if not self._whole:
-            raise MalformedBatch("a message without one of its entries")
+            raise MalformedBatch("a message is missing one of its entries")
         entry = self._whole.popleft()
         self._whole_bytes -= entry_bytes(entry)
         return entry

@@ -148,13 +148,14 @@ class PeerReceiver(PeerServiceServicer):
                 return f"node {batch.sender} was removed from the cluster"
             case Refusal.RELEASE_TOO_OLD:
                 return (
-                    f"node {batch.sender} runs {release}, and this cluster needs more: start it with the release and "
-                    "the options of the other members"
+                    f"node {batch.sender} runs {release}, but this cluster requires a higher feature level: start it "
+                    "with the same release and options as the other members"
                 )
             case Refusal.SECOND_PROCESS:
                 return (
-                    f"node {node_id} is connected to another process that runs as node {batch.sender}: stop one of the "
-                    "two. To open a copy of a data directory by itself, run 'meteora recover --force-new-cluster' on it"
+                    f"node {node_id} is connected to another process that runs as node {batch.sender}: stop one of "
+                    "the two. To use a copy of a data directory as a separate cluster, run 'meteora recover "
+                    "--force-new-cluster' on it"
                 )
 
 
@@ -202,7 +203,7 @@ async def _next_part(parts: AsyncIterator[peer_pb2.SnapshotPart]) -> peer_pb2.Sn
         async with asyncio.timeout(PART_TIMEOUT_SECONDS):
             return await anext(parts, None)
     except TimeoutError:
-        raise SnapshotStalled(f"no part of the snapshot arrived for {PART_TIMEOUT_SECONDS:g} s") from None
+        raise SnapshotStalled(f"no snapshot chunk arrived for {PART_TIMEOUT_SECONDS:g} s") from None
 
 
 def _wanted(position: SnapshotPosition, *, is_complete: bool = False) -> peer_pb2.SnapshotWanted:

@@ -191,7 +191,7 @@ class PeerLink:
             bulk = await self._open(connections, self._ping_delay)
             return bulk if isinstance(bulk, Ending) else await self._carry(control, bulk)
         except Exception as error:  # noqa: BLE001  without a link, the peer would never hear this node again
-            _log.exception("a link failed, and starts again", address=self.address)
+            _log.exception("peer link failed, reconnecting", address=self.address)
             return Ending(f"INTERNAL: {error!r}")
         finally:
             self._call = self._bulk_connection = None

@@ -160,7 +160,7 @@ def _ensure_log(message: Message) -> None:
         index += 1
         if entry.index != index or entry.term < term:
             raise MalformedBatch(
-                f"APPEND message: entry {entry.index}@{entry.term} where {index}@{term} or later must be"
+                f"APPEND message: got entry {entry.index}@{entry.term}, expected {index}@{term} or a later term"
             )
         term = entry.term
     if term > message.term:

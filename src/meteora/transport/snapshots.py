@@ -104,7 +104,7 @@ class _Sending:
         while self._next is not None and len(self._expected) < WINDOW_CHUNKS:
             await self._send_next(self._next)
         if not self._expected:
-            raise SnapshotNotSent(f"node {self._peer} wants data beyond the end of the snapshot")
+            raise SnapshotNotSent(f"node {self._peer} requested data beyond the end of the snapshot")
 
     async def _send_next(self, position: SnapshotPosition) -> None:
         found = await self._snapshot.read(position)

@@ -154,7 +154,7 @@ class ClientCall:
         failure = self.failure()
         if failure is not None:
             return failure
-        return CallFailed(StatusCode.INTERNAL, "an answer without a message") if message is None else message
+        return CallFailed(StatusCode.INTERNAL, "the response contains no message") if message is None else message
 
     def failure(self) -> CallFailed | None:
         """Return the failure of a finished call; None if its status is OK."""
@@ -193,7 +193,7 @@ class ClientCall:
     def cancel(self) -> None:
         """Cancel the call unless it is over at both ends."""
         self.stream.on_received = self.stream.on_ended = None
-        self.stream.reset(ErrorCode.CANCEL, "cancelled by this end")
+        self.stream.reset(ErrorCode.CANCEL, "cancelled by the client")
 
 
 def _metadata_in(headers: Headers) -> tuple[Metadatum, ...]:

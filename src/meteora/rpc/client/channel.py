@@ -118,7 +118,7 @@ async def _only_response(call: ClientCall) -> bytes:
     if not has_more and (failure := call.failure()) is not None:
         raise _error(failure)
     if has_more or response is None:
-        raise _error(CallFailed(StatusCode.UNIMPLEMENTED, "the server did not send one answer"))
+        raise _error(CallFailed(StatusCode.UNIMPLEMENTED, "the server did not send exactly one response"))
     return response
 
 

@@ -30,7 +30,7 @@ class Admission:
         if count <= LONG_BYTES:
             return 0
         if not is_admitted(MAX_BYTES, self.bytes + count, self._held[client]):
-            reason = "too many long requests: try again later"
+            reason = "too many large requests: try again later"
             raise CallFailed(StatusCode.RESOURCE_EXHAUSTED, reason, self._refusal_metadata)
         self.bytes += count
         self._held[client] += count

@@ -74,11 +74,11 @@ class Application:
         if not is_call and self.route_other is not None:
             return self.route_other(request)
         if fields[b":method"] != b"POST":
-            return _refusal(405, "gRPC calls are POST requests", (b"allow", b"POST"))
+            return _refusal(405, "gRPC calls must use POST", (b"allow", b"POST"))
         if not _is_grpc(fields.get(b"content-type", b"")):
-            return _refusal(415, "the content type of gRPC calls is application/grpc")
+            return _refusal(415, "gRPC calls must use the content type application/grpc")
         if fields.get(b"te") != b"trailers":
-            return _refusal(400, "gRPC calls have the header te: trailers")
+            return _refusal(400, "gRPC calls must have the header te: trailers")
         path = fields[b":path"].decode("latin-1")
         fast = self._fast.get(path)
         is_reserved = path[1:].partition("/")[0] in self._reserved

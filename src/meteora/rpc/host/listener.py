@@ -36,8 +36,8 @@ _Address = tuple[socket.AddressFamily, tuple[Any, ...]]
 """Family and socket address."""
 
 _HINTS: Final = {
-    errno.EADDRINUSE: "it is in use by another process; stop that one, or choose another port",
-    errno.EACCES: "this user may not use that port; choose one from 1024 upwards",
+    errno.EADDRINUSE: "it is in use by another process; stop that process, or choose another port",
+    errno.EACCES: "permission denied for this port; choose port 1024 or higher",
     errno.EADDRNOTAVAIL: "it is not an address of this host; choose one of its addresses, or 0.0.0.0 for all of them",
 }
 
@@ -74,7 +74,7 @@ def _bound_to_path(path: str) -> socket.socket:
         return _bound_to(socket.AF_UNIX, path, is_one_of_many=False)
     except OSError as error:
         is_taken = error.errno == errno.EADDRINUSE
-        reason = "another process or file has this path" if is_taken else error.strerror or str(error)
+        reason = "the path is in use by another process or file" if is_taken else error.strerror or str(error)
         raise _refusal(path, UNIX_PORT, reason) from error
 
 

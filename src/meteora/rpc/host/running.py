@@ -66,7 +66,7 @@ class Running:
         # The callback would keep the stream in memory, by the traceback of an error.
         stream.on_ended = None
         if not task.cancelled() and (error := task.exception()) is not None:
-            _log.error("call got no response", cause=repr(error))
+            _log.error("call failed without a response", cause=repr(error))
             if not (stream.is_local_done or stream.ending):
                 stream.abandon()
 

@@ -14,6 +14,6 @@ def slots_of(remote: Remote, bounds: Bounds) -> list[tuple[Scope, int]]:
     """Return each limit with its scope, the narrowest last. `bounds` are those of the call's server."""
     of_node = "on this node", bounds.max_requests
     if not isinstance(remote, ServerStream):
-        return [of_node, ("by HTTP", min(MAX_CONNECTIONS, bounds.max_connections))]
-    wide = ("about health", RESERVED_REQUESTS) if remote.known.route.is_reserved else of_node
+        return [of_node, ("over HTTP", min(MAX_CONNECTIONS, bounds.max_connections))]
+    wide = ("for health checks", RESERVED_REQUESTS) if remote.known.route.is_reserved else of_node
     return [wide, (remote.peer, MAX_STREAMS)]

@@ -165,7 +165,7 @@ class UnknownEncoding(CallFailed):
     """The compression of the message is not supported. The response lists the supported ones."""
 
     def __init__(self, encoding: bytes) -> None:
-        details = f"messages compressed by {encoding.decode('latin-1')!r} are not supported"
+        details = f"messages compressed with {encoding.decode('latin-1')!r} are not supported"
         super().__init__(StatusCode.UNIMPLEMENTED, details)
 
 
@@ -173,7 +173,7 @@ class TooManyMessages(CallFailed):
     """A method with one request got more than one."""
 
     def __init__(self) -> None:
-        super().__init__(StatusCode.UNIMPLEMENTED, "the method takes one message, and more were sent")
+        super().__init__(StatusCode.UNIMPLEMENTED, "the method accepts one message, but more were sent")
 
 
 def gunzip(compressed: bytes, max_message_bytes: int) -> bytes:

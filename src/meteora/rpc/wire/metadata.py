@@ -74,7 +74,7 @@ def _decode_base64(key: str, value: bytes) -> bytes:
 def _encode(key: str, value: MetadataValue) -> Header:
     name = key.encode("ascii", "replace")
     if not _KEY.fullmatch(key) or name in _NOT_SENT:
-        raise ValueError(f"{key!r} can't be a key of metadata")
+        raise ValueError(f"{key!r} is not a valid metadata key")
     encoded = value.encode() if isinstance(value, str) else value
     if key.endswith(_BINARY_SUFFIX):
         return name, base64.b64encode(encoded).rstrip(b"=")

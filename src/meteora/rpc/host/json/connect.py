@@ -144,8 +144,8 @@ def refuse_foreign_pages(request: Request, allowed: Origins) -> None:
     if is_foreign_page(request, allowed):
         raise CallFailed(
             StatusCode.PERMISSION_DENIED,
-            "pages of other sites can't call this method; open the node by its IP address or as localhost, or allow "
-            "the page's origin by --cors",
+            "cross-origin requests can't call this method; open the node by its IP address or as localhost, or allow "
+            "the page's origin with --cors",
         )
 
 

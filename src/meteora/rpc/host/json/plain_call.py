@@ -189,7 +189,7 @@ def joined_json(parts: Iterator[dict[str, Any]], encode: Callable[[object], byte
 
 def _unanswered() -> CallFailed:
     """Return the error for a response beyond the limit. Its code is no refusal: a write may be applied."""
-    reason = f"the request was done, but responses by HTTP take at most {MAX_RESPONSE_BYTES} bytes: read fewer keys"
+    reason = f"the request was executed, but HTTP responses are limited to {MAX_RESPONSE_BYTES} bytes: read fewer keys"
     return CallFailed(StatusCode.UNAVAILABLE, reason)
 
 
@@ -224,4 +224,4 @@ def invalid(reason: str) -> CallFailed:
 
 def too_long(max_bytes: int) -> CallFailed:
     """Return the error for a message that exceeds the limit."""
-    return CallFailed(StatusCode.RESOURCE_EXHAUSTED, f"a message has at most {max_bytes} bytes here")
+    return CallFailed(StatusCode.RESOURCE_EXHAUSTED, f"the message exceeds the limit of {max_bytes} bytes")
