@@ -1,11 +1,11 @@
-"""HTTP/1.1 for browsers, probes and curl, on the port where other clients speak HTTP/2 (RFC 9112).
+"""HTTP/1.1 (RFC 9112) for browsers, probes and curl, on the same port as HTTP/2.
 
-h11 implements the protocol; `connection` connects it with a socket and the clock.
+h11 implements the protocol, and `connection` adds socket I/O and timeouts.
 
 Rules:
 
-- Each kind of memory that a client can occupy has a limit, which is a constant with a name.
-- A client that stops in the middle of a request is disconnected, and gets the reason if the protocol still allows a
+- Every buffer that a client can fill is limited by a named constant.
+- A client that stalls in the middle of a request is disconnected. It receives the reason if the protocol still allows a
   response.
 """
 

@@ -1,7 +1,7 @@
-"""The connections that speak HTTP/1.1, and one of them.
+"""HTTP/1.1 server connections and the gateway that tracks them.
 
-A connection reads a whole request, answers it by a task of its own, and only then reads the next one. Requests that a
-client sends ahead wait in memory, up to a limit.
+A connection reads a complete request, handles it in a separate task, and only then reads the next request. Pipelined
+requests are buffered up to a limit.
 """
 
 import asyncio
@@ -16,40 +16,43 @@ from meteora.web.application import crowded
 from meteora.web.messages import BODY_SECONDS, BODY_STEP_BYTES, WRITE_SECONDS, split_target
 
 MAX_CONNECTIONS: Final = 1024
-"""Connections at a time on one port. One more replaces the connection whose client has kept the node waiting for
-longest. If the node owes all of them an answer, it rejects the new one with status 503."""
+"""Maximum concurrent connections per port. At the limit, a new connection evicts the connection that has waited longest
+for its client. If none is waiting for its client, the new connection is rejected with status 503.
+"""
 
 MAX_HEAD_BYTES: Final = 32 * 1024
-"""Bytes of the first line and the headers of a request."""
+"""Maximum size of the request line and headers, in bytes."""
 
 MAX_AHEAD_BYTES: Final = 256 * 1024
-"""Bytes that a client may send while the node answers its request. If it sends more, the node closes the connection
-after that answer."""
+"""Maximum pipelined bytes to buffer while a request is being handled. If the client sends more, the node closes the
+connection after the current response.
+"""
 
 MAX_SMALL_CHUNKS: Final = 1024
 SMALL_CHUNK_BYTES: Final = 256
-"""A body may have `MAX_SMALL_CHUNKS` chunks shorter than `SMALL_CHUNK_BYTES`. Each chunk takes the event loop some 10
-us however short it is, so a client could occupy the loop with one-byte chunks."""
+"""A body may have `MAX_SMALL_CHUNKS` chunks, plus one for every `SMALL_CHUNK_BYTES` received. Each chunk costs about 10
+us however small it is, so a client could otherwise tie up the event loop with one-byte chunks.
+"""
 
 HEAD_SECONDS: Final = 10.0
-"""Seconds for the first line and the headers of a request to arrive."""
+"""Timeout for receiving the request line and headers."""
 
 IDLE_SECONDS: Final = 75.0
-"""Seconds between requests. Most proxies wait less, so they close first and lose no request."""
+"""Idle timeout between requests. Most proxies use a shorter timeout, so they close first and lose no request."""
 
 LINGER_SECONDS: Final = 2.0
-"""Seconds after a rejection, so that a client that is still sending can read the response."""
+"""Seconds to stay open after a rejection, so that a client that is still sending can read the response."""
 
 
 _STATUSES: Final = frozenset(HTTPStatus)
 
 
 class _Unread(Exception):
-    """The client does not read its response."""
+    """The client is reading its response too slowly, or not at all."""
 
 
 class Http1Gateway:
-    """Passes requests that arrive by HTTP/1.1 to a web application."""
+    """A gateway that passes HTTP/1.1 requests to a web application."""
 
     def __init__(self, application: WebApplication) -> None:
         self.application = application
@@ -58,7 +61,7 @@ class Http1Gateway:
     def open(
         self, transport: asyncio.Transport, peer: tuple[str, int] | None, certificate: PeerCertificate | None
     ) -> "Http1Connection":
-        """Return a connection whose first bytes are HTTP/1.1, or at least not HTTP/2."""
+        """Create a connection for a client that did not send the HTTP/2 preface."""
         connection = Http1Connection(self, transport, peer, certificate)
         if len(self.connections) >= MAX_CONNECTIONS and not self._drop_longest_waiting():
             connection.refuse(503, f"more than {MAX_CONNECTIONS} connections: try again later")
@@ -67,7 +70,7 @@ class Http1Gateway:
         return connection
 
     def _drop_longest_waiting(self) -> bool:
-        """Close the connection that has waited longest for its client. Return False if none waits."""
+        """Close the connection that has waited longest for its client. Return False if none is waiting."""
         longest = min(filter(Http1Connection.waits, self.connections), key=Http1Connection.waits_since, default=None)
         if longest is not None:
             longest.give_up()
@@ -95,32 +98,32 @@ class Http1Connection:
         """Head of the request whose body is still arriving."""
         self._body = bytearray()
         self._chunks = 0
-        """Chunks of that body so far."""
+        """Number of body chunks received so far."""
         self._max_body_bytes = 0
         self._task: asyncio.Task[None] | None = None
-        """The task that answers a request."""
+        """The task that is handling the current request."""
         self._ahead = bytearray()
-        """Data that arrived while the node answered a request."""
+        """Pipelined data received while a request was being handled."""
         self._unread_bytes = 0
-        """Bytes in h11's buffer that arrived behind that request."""
+        """Pipelined bytes that are already in h11's buffer."""
         self._give_up_at: float | None = None
-        """Loop time at which the client's time is up; None while the node owes it an answer."""
+        """Loop time at which the client times out, or None while a request is being handled."""
         self._waits_since = 0.0
         self._is_idle = False
         """Whether no byte of the next request has arrived."""
         self._swept_since: float | None = None
-        """Loop time since which the connection was idle at the last check; None if it was not."""
+        """Start of the idle period seen by the last sweep, or None if the connection was not idle."""
         self._is_closing = self._is_leaving = self._is_flooded = False
         self._is_stream = False
-        """Whether the response goes on until the client disconnects."""
+        """Whether the response streams until the client disconnects."""
         self._room: asyncio.Future[None] | None = None
-        """Done when the client has read enough; None if it has."""
+        """Future that resolves when writing resumes, or None if writing is not paused."""
         self._wait(HEAD_SECONDS)
 
-    # Callbacks of the transport
+    # Transport callbacks
 
     def data_received(self, data: bytes) -> None:
-        """Take data from the client, as `asyncio.Protocol.data_received`."""
+        """Process data from the client, like `asyncio.Protocol.data_received`."""
         if self._is_closing:
             return
         if self._task is not None:
@@ -140,14 +143,14 @@ class Http1Connection:
             self._ahead += data
 
     def eof_received(self) -> bool | None:
-        """Keep the connection open for a response, unless that is a stream, which would have no end."""
+        """Keep the connection open for a pending response, unless the response is an endless stream."""
         if self._task is None or self._is_stream:
             return None
         self._is_leaving = True
         return True
 
     def connection_lost(self) -> None:
-        """Cancel the answer in progress, and free the body."""
+        """Cancel the request in progress and free its body."""
         self._is_closing = True
         self._gateway.connections.discard(self)
         self._drop_body()
@@ -156,18 +159,18 @@ class Http1Connection:
         self.resume_writing()
 
     def pause_writing(self) -> None:
-        """Make the response wait, as `asyncio.Protocol.pause_writing`."""
+        """Pause the response, like `asyncio.Protocol.pause_writing`."""
         if self._room is None:
             self._room = self._loop.create_future()
 
     def resume_writing(self) -> None:
-        """Let the response go on, as `asyncio.Protocol.resume_writing`."""
+        """Resume the response, like `asyncio.Protocol.resume_writing`."""
         room, self._room = self._room, None
         if room is not None and not room.done():
             room.set_result(None)
 
     def sweep(self, now: float) -> None:
-        """Close the connection if the client's time is up at `now`, in loop time."""
+        """Close the connection if the client has timed out at loop time `now`."""
         if self._give_up_at is None or now < self._give_up_at:
             return
         if self._is_closing:
@@ -176,11 +179,11 @@ class Http1Connection:
             self.give_up()
 
     def waits(self) -> bool:
-        """Return whether the node waits for the client."""
+        """Return whether the node is waiting for the client."""
         return self._give_up_at is not None and not self._is_closing
 
     def waits_since(self) -> float:
-        """Return the loop time since which the node waits."""
+        """Return the loop time at which the node started waiting for the client."""
         return self._waits_since
 
     def is_idle_again(self) -> bool:
@@ -189,7 +192,7 @@ class Http1Connection:
         return before is not None and before == self._swept_since
 
     def give_up(self) -> None:
-        """Close an idle connection; answer half a request with status 408."""
+        """Close an idle connection, or reject an incomplete request with status 408."""
         if self._is_idle:
             self._close()
         else:
@@ -200,11 +203,11 @@ class Http1Connection:
         self._give_up_at = self._waits_since + seconds
 
     def drain(self) -> None:
-        """Serve one more request at most, and say in its response that the connection closes."""
+        """Serve at most one more request, and send `connection: close` with its response."""
         self._is_leaving = True
 
     def leave(self) -> None:
-        """Take no more requests, and close the connection when the last one is answered."""
+        """Stop accepting requests, and close the connection after the current response."""
         self._is_leaving = True
         if self._task is None and not self._is_closing:
             self._close()
@@ -242,13 +245,13 @@ class Http1Connection:
         fields = dict(head.headers)
         is_chunked = b"transfer-encoding" in fields
         if is_chunked and (b"content-length" in fields or head.http_version == b"1.0"):
-            # RFC 9112, section 6.1: a proxy before this node may have seen another end of this request.
+            # RFC 9112, section 6.1: a proxy in front of this node may disagree on where the request ends.
             self._is_leaving = True
         stated = b"0" if is_chunked else fields.get(b"content-length", b"0")
         if head.http_version not in {b"1.0", b"1.1"}:
             self.refuse(505, "unsupported HTTP version: use HTTP/1.1, or start HTTP/2 with its connection preface")
         elif _size_of(head) > MAX_HEAD_BYTES:
-            # h11 checks the length only of heads that arrive in pieces.
+            # h11 enforces the size limit only on heads that arrive in several reads.
             self.refuse(431, f"the request line and headers exceed {MAX_HEAD_BYTES} bytes")
         elif int(stated) > self._max_body_bytes:
             self._refuse_body()
@@ -323,7 +326,7 @@ class Http1Connection:
             await self._drained()
             async for piece in response.stream:
                 self._write(h11.Data(data=piece))
-                del piece  # An idle stream must not keep it.
+                del piece  # Free the chunk while the stream is idle.
                 await self._drained()
         self._write(h11.EndOfMessage())
         await self._drained()
@@ -369,10 +372,10 @@ class Http1Connection:
             self._h11.receive_data(ahead)
         self._advance()
 
-    # The end
+    # Closing
 
     def refuse(self, status: int, reason: str) -> None:
-        """Answer a request that is malformed or not accepted, and close the connection."""
+        """Send an error response and close the connection."""
         self._refuse(text_response(status, reason))
 
     def _refuse(self, response: Response) -> None:
@@ -405,11 +408,11 @@ def _asked(head: h11.Request) -> tuple[str, str]:
 
 
 def _size_of(head: h11.Request) -> int:
-    """Return the bytes of the first line and the headers in their usual form."""
+    """Return the size in bytes of the request line and headers in canonical form."""
     fields = sum(len(name) + len(value) + len(b": \r\n") for name, value in head.headers)
     return len(head.method) + len(head.target) + len(b"  HTTP/1.1\r\n\r\n") + fields
 
 
 def _reason(status: int) -> bytes:
-    """Return the phrase for a status; empty for one that is in no standard, such as 499."""
+    """Return the reason phrase for a status, or empty bytes for a nonstandard status such as 499."""
     return HTTPStatus(status).phrase.encode("ascii") if status in _STATUSES else b""

@@ -1,22 +1,22 @@
-"""HTTP/2 on asyncio, for both ends of a connection (RFC 9113): it carries all traffic between nodes, and with clients.
+"""An asyncio HTTP/2 client and server (RFC 9113) for peer and client traffic.
 
-`frames` is the form on the wire; `headers` and `header_decoder` are the headers in it. `stream` is one request with its
-response; `connection` is what both ends have in common. `client` and `server` are the two ends, `server_stream` is a
-request at the server, and `endpoint` is the listener. Its connections share an `endpoint_state`. `bounds` limits what
-all clients together may make a node keep; `unfinished` and `known_headers` are what one connection keeps. `turns`
-keeps a busy connection from holding up the others.
+`frames` defines the wire format, and `headers` and `header_decoder` handle header fields. `stream` is one request and
+its response. `connection` and `sending` are shared by `client` and `server`. `server_stream` is a server-side request.
+`endpoint` is the listener, whose connections share an `endpoint_state`. `bounds` limits resource use across all
+clients. `unfinished` buffers partial frames, and `known_headers` caches decoded headers. `turns` keeps a busy
+connection from starving other connections.
 
 Rules of this package:
 
-- It knows nothing of gRPC, nor of anything else that travels in its streams.
-- Imports point one way, also those for types.
-- Each kind of memory that a peer can occupy has a limit, which is a constant with a name. A peer that exceeds it gets
-  the reason, and is disconnected.
-- Work that is done for each frame is written for speed, and begins in one place: `Connection._take_frames`.
-- `tests/unit/http2/test_rfc9113.py` has the protocol's rules, one case for each.
+- The package is independent of gRPC and of any other protocol carried in its streams.
+- There are no import cycles, not even for type annotations.
+- Every buffer that a peer can fill has a named limit. At the limit, the request or the connection is dropped, with a
+  reason where possible.
+- Per-frame code is optimized for speed and has one entry point: `Connection._take_frames`.
+- `tests/unit/http2/test_rfc9113.py` has one test case per protocol rule.
 
-There are faster ways than a library: a server in native code passes each request to a task of the event loop. This
-package processes frames as they arrive, which serves several times as many requests, and wakes no thread for any.
+A native server library has to hand each request over to an event loop task. This package processes frames as they
+arrive and wakes no other thread, so it serves several times as many requests.
 """
 
 from meteora.http2.bounds import Bounds

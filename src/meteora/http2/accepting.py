@@ -1,6 +1,7 @@
-"""Accepts the connections that wait at listening sockets, many at a time.
+"""Batched accepting of pending connections on listening sockets.
 
-uvloop's own servers accept one in each iteration of the event loop. A busy node would take minutes for a crowd.
+uvloop's servers accept one connection per event loop iteration, so a busy node would need minutes to absorb a reconnect
+storm.
 """
 
 import asyncio
@@ -10,10 +11,10 @@ from collections.abc import Callable
 from typing import Final
 
 AT_ONCE: Final = 128
-"""Connections that are accepted, and whose protocols have yet to begin: some milliseconds of work."""
+"""Maximum accepted connections whose protocols have not started. A full batch is a few milliseconds of work."""
 
 PAUSE_SECONDS: Final = 0.1
-"""Seconds without accepting after the system has run out of files or memory."""
+"""Seconds to stop accepting after running out of file descriptors or memory."""
 
 _EXHAUSTED: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 
@@ -24,7 +25,10 @@ class Acceptor:
     """The listening sockets of one endpoint."""
 
     def __init__(self, free: Callable[[], int], on_exhausted: Callable[[OSError], None]) -> None:
-        """`free` returns how many more connections fit. Further ones come one by one, so each sees the true count."""
+        """Create an acceptor. `free` returns the number of free connection slots.
+
+        At the limit, connections are accepted one at a time, so that each is checked against an exact count.
+        """
         self._free = free
         self._on_exhausted = on_exhausted
         self._listeners: dict[socket.socket, NewProtocol] = {}
@@ -45,7 +49,7 @@ class Acceptor:
             listener.close()
 
     async def wait_closed(self) -> None:
-        """Return after `close` when the protocols of all accepted connections have begun."""
+        """Wait until the protocols of all accepted connections have started. Call this after `close`."""
         if self._opening:
             await asyncio.wait(self._opening)
 
@@ -59,7 +63,7 @@ class Acceptor:
             try:
                 connection, _ = listener.accept()
             except OSError as error:
-                # Otherwise no connection waits, or the first one has failed.
+                # Any other error means that the backlog is empty, or that its first connection has failed.
                 if error.errno in _EXHAUSTED:
                     self._on_exhausted(error)
                     loop.remove_reader(listener.fileno())

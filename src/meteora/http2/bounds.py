@@ -1,11 +1,11 @@
-"""Limits for all clients of one endpoint together. Those for one connection are in `connection` and `server`.
+"""Limits shared by all clients of an endpoint. Per-connection limits are in `connection` and `server`.
 
-Bytes are held for a client while only that client can free them: by sending the rest of a message, or by reading a
-response. Bytes that come and go in one iteration of the event loop are not counted.
+Bytes count as held while only the client can free them, by sending the rest of a message or by reading a response. Data
+that is processed or sent immediately is not counted.
 
-Rule: at the limit, requests and connections that have waited for their clients for long are dropped first: an honest
-client takes a moment. If that is not enough, the connections with the most bytes follow, so that a few can't exclude
-the others.
+Rule: at the limit, stalled requests and connections are evicted first, because a well-behaved client holds bytes only
+briefly. If that is not enough, eviction continues with the connections that hold the most bytes, so that a few clients
+can't starve the rest.
 """
 
 import time
@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 STALE_SECONDS: Final = 5.0
-"""Seconds after which a client that keeps the node waiting is dropped first."""
+"""Seconds after which a holder counts as stalled and is evicted first."""
 
 ROOM_SHARE: Final = 8
 """An eighth of the limit is freed at a time, because the search for the largest connections is expensive."""
@@ -25,13 +25,13 @@ class Bounds:
     """The limits of one endpoint."""
 
     max_connections: int = 10_000
-    """Connections at a time. One more is closed at once."""
+    """Maximum concurrent connections. Excess connections are closed immediately."""
     max_requests: int = 16_384
-    """Requests in progress on all connections. See `meteora.fairness.is_admitted` for further ones."""
+    """Limit on concurrent requests across all connections. See `meteora.fairness.is_admitted` for exceptions."""
     max_held_bytes: int = 256 << 20
-    """Bytes of incomplete requests and unread responses."""
+    """Maximum total bytes of incomplete requests and unread responses."""
     has_turns: bool = False
-    """Whether connections are read in turns: see `meteora.http2.turns`."""
+    """Whether reads from connections are time-sliced. See `meteora.http2.turns`."""
 
 
 class Holder(Protocol):
@@ -39,7 +39,7 @@ class Holder(Protocol):
 
     @property
     def owner(self) -> object:
-        """Return the connection that the holder belongs to, or is."""
+        """The request's connection, or the holder itself if it is a connection."""
 
     def let_go(self) -> None:
         """Drop the request or the connection, which frees its bytes."""
@@ -54,20 +54,20 @@ class _Share:
 
 
 class HeldBytes:
-    """The held bytes by holder."""
+    """Per-holder accounting of held bytes, with eviction at the limit."""
 
     def __init__(self, max_bytes: int, clock: Callable[[], float] = time.monotonic) -> None:
         self._max_bytes = max_bytes
         self._clock = clock
         self.total = 0
         self.let_go = 0
-        """Holders that were dropped."""
+        """Number of evicted holders."""
         self._shares: dict[Holder, _Share] = {}
-        """Holders in the order in which they came."""
+        """Held bytes per holder, in insertion order."""
         self._is_evicting = False
 
     def hold(self, holder: Holder, count: int) -> None:
-        """Hold `count` more bytes. This may drop holders, `holder` included, within the call."""
+        """Charge `count` more bytes to `holder`. This may synchronously evict any holder, including `holder`."""
         share = self._shares.get(holder)
         if share is None:
             share = self._shares[holder] = _Share(self._clock())
@@ -82,13 +82,13 @@ class HeldBytes:
                 self._is_evicting = False
 
     def renew(self, holder: Holder) -> None:
-        """Note that the client has sent the awaited data, so that its time starts again."""
+        """Restart the holder's stall timer, because the client has sent the expected data."""
         share = self._shares.get(holder)
         if share is not None:
             share.since = self._clock()
 
     def release(self, holder: Holder, count: int) -> None:
-        """Release `count` bytes, if the holder was not dropped before."""
+        """Release `count` bytes, unless the holder has already been dropped."""
         share = self._shares.get(holder)
         if share is None or share.count <= count:
             self.drop(holder)
@@ -116,7 +116,7 @@ class HeldBytes:
                 holder.let_go()
 
     def _greediest(self) -> list[Holder]:
-        """Return all holders: those of the largest connections first, and of each connection the latest first."""
+        """Return all holders, sorted by their connection's held bytes (largest first), then newest first."""
         totals: dict[object, int] = {}
         for holder, share in self._shares.items():
             totals[holder.owner] = totals.get(holder.owner, 0) + share.count
@@ -125,40 +125,40 @@ class HeldBytes:
 
 
 class OwnBytes:
-    """The bytes held for one connection itself, and not for one of its requests."""
+    """The bytes held for a connection itself, excluding its requests."""
 
     __slots__ = ("_block", "_connection", "_frame", "_held", "_rest", "_unread")
 
     def __init__(self, held: HeldBytes, connection: Holder) -> None:
         self._held = held
         self._connection: Holder | None = connection
-        """None after the end."""
+        """The connection, or None after `end`."""
         self._frame = self._block = self._rest = self._unread = 0
-        """Bytes of an incomplete frame, of incomplete headers, of frames that wait for a turn, and of unread data."""
+        """Bytes held for a partial frame, a partial header block, deferred frames, and unread output."""
 
     def note_frame(self, wanted_bytes: int) -> None:
-        """Hold as many bytes as an incomplete frame will have; 0 when it is complete."""
+        """Hold the full size of a partial frame. Pass 0 when the frame is complete."""
         more, self._frame = wanted_bytes - self._frame, wanted_bytes
         self._change(more)
 
     def note_block(self, count: int) -> None:
-        """Hold `count` more bytes of incomplete headers; 0 when they are complete."""
+        """Hold `count` more bytes of a partial header block. Pass 0 when the block is complete."""
         more = count or -self._block
         self._block += more
         self._change(more)
 
     def note_rest(self, count: int) -> None:
-        """Hold the bytes that wait for a turn; 0 when it has come."""
+        """Hold the bytes that are deferred to a later time slice. Pass 0 when that slice starts."""
         more, self._rest = count - self._rest, count
         self._change(more)
 
     def add_unread(self, count: int) -> None:
-        """Hold `count` more bytes that the client does not read."""
+        """Hold `count` more bytes of output that the client has not read."""
         self._unread += count
         self._change(count)
 
     def clear_unread(self) -> None:
-        """Release those bytes: the client reads again."""
+        """Release the unread output, because the client has resumed reading."""
         more, self._unread = -self._unread, 0
         self._change(more)
 
@@ -171,9 +171,9 @@ class OwnBytes:
             self._held.release(self._connection, -more)
 
     def end(self) -> None:
-        """Release all, and forget the connection.
+        """Release all bytes and drop the reference to the connection.
 
-        The two refer to each other, and a cycle would stay until the garbage collector runs.
+        This breaks a reference cycle that would otherwise last until the garbage collector runs.
         """
         if self._connection is not None:
             self._held.drop(self._connection)

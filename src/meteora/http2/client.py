@@ -1,4 +1,4 @@
-"""The client's end of a connection, and its requests."""
+"""The client side of an HTTP/2 connection and its streams."""
 
 import asyncio
 from collections.abc import Callable
@@ -13,24 +13,24 @@ from meteora.http2.stream import Stream, StreamEnded
 from meteora.tls import OutgoingTls
 
 _DEFAULT_MAX_STREAMS: Final = 100
-"""Requests at a time before the server has sent its limit: the lowest one that section 6.5.2 recommends."""
+"""Concurrent stream limit until the server sends its own. Section 6.5.2 recommends this minimum."""
 
 _TIMED_PING: Final = b"measured"
 
 
 class ClientStream(Stream):
-    """One request, and its response."""
+    """A client-side request and its response."""
 
     __slots__ = ("body_bytes", "headers", "trailers")
 
     def __init__(self, connection: "ClientConnection", stream_id: int, send_window: int) -> None:
         super().__init__(connection, stream_id, send_window)
         self.body_bytes = 0
-        """Bytes of the response in whole frames so far."""
+        """Response body bytes received so far, counting only complete frames."""
         self.headers: Headers | None = None
-        """Headers of the response; None before they arrive."""
+        """Response headers, or None until they arrive."""
         self.trailers: Headers | None = None
-        """Trailers of the response; None before they arrive, or if there are none."""
+        """Response trailers, or None if none have arrived."""
 
 
 class ClientConnection(Connection):
@@ -39,9 +39,9 @@ class ClientConnection(Connection):
     def __init__(self, scheme: bytes = b"http", loop: asyncio.AbstractEventLoop | None = None) -> None:
         super().__init__(loop)
         self.scheme = scheme
-        """Scheme in the requests: https if there is TLS below."""
+        """Request scheme: https over TLS, otherwise http."""
         self.last_seen_id = MAX_STREAM_ID
-        """The last stream that the server processes, as its GOAWAY says. It has not seen later requests."""
+        """The last stream id from the server's GOAWAY. The server does not process later streams."""
         self._next_id = 1
         self._max_streams = _DEFAULT_MAX_STREAMS
         self._is_refusing = False
@@ -54,15 +54,15 @@ class ClientConnection(Connection):
 
     @property
     def has_stream_capacity(self) -> bool:
-        """Return whether the server takes one more request now."""
+        """Whether another stream can be opened now."""
         return not self._is_closing and not self._is_refusing and len(self.streams) < self._max_streams
 
     def request(self, headers: Headers) -> ClientStream:
-        """Begin a request; its body is sent on the stream. Raise `StreamEnded` if the connection takes none."""
+        """Start a request and return its stream. Raise `StreamEnded` if no stream can be opened."""
         return self.request_encoded(encode_headers(headers))
 
     def request_encoded(self, block: bytes) -> ClientStream:
-        """Begin a request whose headers are encoded. Raises `StreamEnded` if the connection takes none."""
+        """Start a request with encoded headers. Raise `StreamEnded` if no stream can be opened."""
         if not self.has_stream_capacity:
             raise StreamEnded("the connection is not accepting new requests", ErrorCode.REFUSED_STREAM)
         stream = ClientStream(self, self._next_id, self._peer_stream_window)
@@ -73,7 +73,7 @@ class ClientConnection(Connection):
         return stream
 
     def time_ping(self, take: Callable[[float], None]) -> None:
-        """Ping the server, and pass `take` the seconds until its answer. Do nothing while such a ping is unanswered."""
+        """Ping the server and call `take` with the round-trip seconds, unless a timed ping is in flight."""
         if self._pinged is None and not self._is_closing:
             self._pinged = perf_counter(), take
             self._write(frame(PING, 0, 0, _TIMED_PING))
@@ -95,7 +95,7 @@ class ClientConnection(Connection):
                 raise ConnectionFault(
                     ErrorCode.PROTOCOL_ERROR, f"headers on stream {stream_id}, which was never opened"
                 )
-            return  # Headers in transit, on a stream that this end has reset.
+            return  # The headers were in flight when this side reset the stream.
         assert isinstance(stream, ClientStream)
         if stream.is_remote_done:
             raise StreamFault(ErrorCode.STREAM_CLOSED, "headers after the end of the stream")
@@ -144,9 +144,9 @@ class ClientConnection(Connection):
 async def connect(
     host: str, port: int, tls: OutgoingTls | None = None, source_host: str | None = None
 ) -> ClientConnection:
-    """Return a connection to a server, at the first address of its name that answers.
+    """Connect to a server, using the first address of `host` that accepts the connection.
 
-    Raise `OSError` or its subclass `TlsFailure`; `ValueError` for a malformed host.
+    Raise `OSError` or its subclass `TlsFailure` on failure, and `ValueError` for a malformed host.
     """
     if tls is None:
         connection = ClientConnection()

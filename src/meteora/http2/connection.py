@@ -1,10 +1,10 @@
-"""The receiving half of a connection, at either end: frames, flow control, settings, pings, the end.
+"""The receiving half of a client or server connection: frames, flow control, settings, pings, shutdown.
 
 Invariants:
 
-- Received data count for both windows before they are processed.
-- A peer that breaks a rule of the protocol is told which: by RST_STREAM if the rule concerns one stream, and else by
-  GOAWAY, after which the connection closes.
+- Received data is charged to the connection and stream windows before it is processed.
+- Protocol violations are reported to the peer. A stream error causes RST_STREAM. A connection error causes GOAWAY and
+  closes the connection.
 """
 
 import asyncio
@@ -49,7 +49,7 @@ from meteora.observability.logs import get_logger
 from meteora.tls import TlsFailure
 
 CONNECTION_WINDOW_BYTES: Final = 16 << 20
-"""Unread data that a peer may have sent on all streams. An unread stream leaves three quarters to the others."""
+"""Connection-level receive window, in bytes. One unread stream can fill only a quarter of it."""
 
 _RETURN_BYTES: Final = CONNECTION_WINDOW_BYTES // 4
 
@@ -57,13 +57,13 @@ _log = get_logger("http2")
 
 
 class Connection(Sender):
-    """One connection. Used on the event loop that it was made on."""
+    """An HTTP/2 connection. It must be used on the event loop that created it."""
 
     window_bytes = CONNECTION_WINDOW_BYTES
-    """Data on all streams that the peer may send before any is read."""
+    """Connection-level receive window, in bytes."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop | None = None, own: OwnBytes | None = None) -> None:
-        """`own` counts the bytes of incomplete frames and headers; None: nothing counts them."""
+        """Create a connection. `own`, if given, accounts for partial frames and header blocks."""
         super().__init__(loop)
         self.closed: asyncio.Future[None] = self.loop.create_future()
         self._peer_stream_window = frames.DEFAULT_WINDOW_BYTES
@@ -76,9 +76,11 @@ class Connection(Sender):
         self._has_settings = False
         self._keepalive: Keepalive | None = None
         self._takes_turns = False
-        """Whether the connection leaves the frames beyond a turn to `_wait_for_turn`."""
+        """Whether frames that exceed a time slice are deferred with `_wait_for_turn`."""
         self.is_in_program = False
-        """Whether a program's own thread passes the data. It gets unexpected errors: its signal handlers raise them."""
+        """Whether an application thread calls `data_received`. If so, unexpected exceptions propagate, because the
+        application's signal handlers may have raised them.
+        """
 
     # asyncio.Protocol
 
@@ -93,7 +95,7 @@ class Connection(Sender):
         except Exception:
             if self.is_in_program:
                 raise
-            # After a bug, the peer must get an answer, too.
+            # Notify the peer even if the cause is a bug.
             _log.exception("connection closed after an internal error")
             self.fail(ErrorCode.INTERNAL_ERROR, "internal error")
         if self._out:
@@ -108,7 +110,7 @@ class Connection(Sender):
         self._is_closing = True
         if self._keepalive is not None:
             self._keepalive.timer.cancel()
-            self._keepalive = None  # It refers to this connection, and the collector rarely looks at old cycles.
+            self._keepalive = None  # Break the cycle: the GC rarely scans old objects.
         self._out.clear()
         self._waiting.clear()
         reason = str(exc) if isinstance(exc, TlsFailure) else "the connection was lost"
@@ -116,17 +118,17 @@ class Connection(Sender):
         if not self.closed.done():
             self.closed.set_result(None)
 
-    # The end
+    # Closing
 
     def fail(self, code: ErrorCode, reason: str) -> None:
-        """Send the peer the reason, and disconnect it."""
+        """Send GOAWAY with the reason, and close the connection."""
         if not self._is_closing:
             self._write(frames.goaway_frame(self._last_stream_id(), code, reason))
             self.close()
             self._end_streams(StreamEnded(reason, code))
 
     def _last_stream_id(self) -> int:
-        """Return the last stream of the peer that this end has processed."""
+        """Return the id of the last peer-initiated stream that was processed."""
         return 0
 
     def _end_streams(self, ending: StreamEnded) -> None:
@@ -136,17 +138,17 @@ class Connection(Sender):
             stream.end(ending)
 
     def ping_after(self, seconds: float, delay: Callable[[], float] | None = None) -> None:
-        """Ping a peer after `seconds` of silence. Disconnect it unless it answers in the same time, plus `delay()`."""
+        """Ping the peer after `seconds` of silence. Disconnect after another `seconds` plus `delay()`."""
         ping = partial(self._write, frames.frame(PING, 0, 0, bytes(8)))
         self._keepalive = Keepalive(self.loop, seconds, ping, self._drop_silent_peer, delay)
 
     def _drop_silent_peer(self, reason: str) -> None:
         self.fail(ErrorCode.NO_ERROR, reason)
-        # The peer reads nothing, so flushing is useless.
+        # The peer is not reading, so don't wait for the flush.
         self.abort()
 
     def reset(self, stream: Stream, code: ErrorCode, reason: str) -> None:
-        """End a stream, and tell the peer."""
+        """End a stream and send RST_STREAM."""
         if self.streams.get(stream.id) is stream:
             self._forget(stream)
             self._note_given_up(stream.id)
@@ -154,14 +156,14 @@ class Connection(Sender):
             stream.end(StreamReset(reason, code))
 
     def _refuse(self, stream: Stream, code: ErrorCode, reason: str) -> None:
-        """End a stream on which the peer broke a rule."""
+        """Reset a stream on which the peer violated the protocol."""
         self._on_reset()
         self.reset(stream, code, reason)
 
-    # Room for what the peer sends
+    # Inbound flow control
 
     def return_window(self, count: int) -> None:
-        """Note that `count` bytes were read, or dropped, so that the peer may send as many more."""
+        """Return `count` consumed or discarded bytes to the connection's receive window."""
         self._unreturned_bytes += count
         if self._unreturned_bytes >= _RETURN_BYTES:
             self._receive_window += self._unreturned_bytes
@@ -169,14 +171,14 @@ class Connection(Sender):
             self._unreturned_bytes = 0
 
     def grant(self, stream_id: int, count: int) -> None:
-        """Tell the peer that it may send `count` more bytes."""
+        """Send a WINDOW_UPDATE for `count` bytes."""
         if not self._is_closing:
             self._write(frames.window_update_frame(stream_id, count))
 
     # Reading
 
     def _receive(self, data: bytes) -> None:
-        """Take frames, whole or in parts."""
+        """Process complete frames, and buffer a trailing partial frame."""
         partial_frame = self.partial_frame
         if partial_frame.pieces:
             data = partial_frame.complete(data)
@@ -187,7 +189,7 @@ class Connection(Sender):
             partial_frame.begin(data[taken:])
 
     def _take_frames(self, data: bytes) -> int:
-        """Take all frames that are whole, now or in later turns. Return the position of an incomplete one."""
+        """Process all complete frames, or defer some to a later time slice. Return the bytes consumed."""
         unpack, position, size, count = HEAD.unpack_from, 0, len(data), 0
         while size - position >= HEAD_BYTES and not self._is_closing:
             if self._takes_turns and (count == TURN_FRAMES or position >= TURN_BYTES):
@@ -280,10 +282,10 @@ class Connection(Sender):
             case frames.PUSH_PROMISE:
                 raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "unexpected PUSH_PROMISE: push is disabled")
             case _:
-                pass  # Section 4.1: frames of unknown kinds are ignored.
+                pass  # Section 4.1: unknown frame types are ignored.
 
     def _ensure_order(self, kind: int, stream_id: int) -> None:
-        # A server rejects a client by a GOAWAY without settings.
+        # A server that rejects a client sends GOAWAY without SETTINGS.
         if not self._has_settings and kind not in (SETTINGS, GOAWAY):
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "the first frame is not SETTINGS")
         partial_headers = self._partial_headers
@@ -299,10 +301,10 @@ class Connection(Sender):
             self._partial_headers = None
             self._take_headers(headers.flags & END_STREAM, headers.stream_id, headers.finish())
 
-    # Frames that manage streams and the connection
+    # Control frames
 
     def _take_priority(self, stream_id: int, payload: bytes) -> None:
-        """Check a frame that has no effect (section 5.3.2)."""
+        """Validate a PRIORITY frame, which is otherwise ignored (section 5.3.2)."""
         _ensure_stream(PRIORITY, stream_id != 0)
         stream = self.streams.get(stream_id)
         if stream is not None and len(payload) != 5:
@@ -356,7 +358,7 @@ class Connection(Sender):
                 raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"ENABLE_PUSH is {value}, but must be 0 or 1")
             case Setting.HEADER_TABLE_SIZE:
                 if value < frames.DEFAULT_TABLE_BYTES:
-                    # The peer must learn that the table is smaller, although this end never uses it.
+                    # The peer expects a table size update, although this encoder never uses the table.
                     self._is_table_emptied = True
                     self.is_clear = False
             case _:
@@ -390,13 +392,13 @@ class Connection(Sender):
             raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"RST_STREAM on stream {stream_id}, which was never opened")
         stream = self.streams.get(stream_id)
         if stream is not None:
-            # A client ends a watch or a single renewal this way. The work for a stream that it has read was not wasted.
+            # Clients routinely reset watches and lease renewals. Count a reset only if it wasted work.
             if stream.queue or not stream.has_sent:
                 self._on_reset()
             self._forget(stream)
             stream.end(StreamReset("the peer reset the stream", frames.code_of(payload)))
 
-    # Methods that differ between the two ends
+    # Hooks for the client and server subclasses
 
     def _is_known(self, stream_id: int) -> bool:
         """Return whether the stream is, or was, open on this connection."""
@@ -411,30 +413,30 @@ class Connection(Sender):
         raise NotImplementedError
 
     def _wait_for_turn(self, rest: bytes) -> None:
-        """Keep the rest of a read for a later turn."""
+        """Defer the rest of the received data to a later time slice."""
         raise NotImplementedError
 
     def _on_data_of_closed(self, stream_id: int) -> None:
-        """Process data on a stream that is over. They may have been in transit when this end closed it."""
+        """Handle data on a closed stream. The data may have been in flight when the stream was closed."""
 
     def _note_given_up(self, stream_id: int) -> None:
-        """Note a stream that this end has reset, and on which more frames may be in transit."""
+        """Record that this side has reset a stream, for which frames may still be in flight."""
 
     def _on_reset(self) -> None:
-        """Note that the peer has reset a stream, or made this end do so. May raise `ConnectionFault`."""
+        """Count a reset that the peer sent or caused, or an empty DATA frame. May raise `ConnectionFault`."""
 
     def _on_pong(self, payload: bytes) -> None:
-        """Process the answer to a ping."""
+        """Handle a PING acknowledgement."""
 
     def _on_goaway(self, last_stream_id: int, code: int, reason: bytes) -> None:
-        """Note that the peer is about to end the connection."""
+        """Handle a GOAWAY frame."""
 
     def _on_setting(self, key: int, value: int) -> None:
-        """Apply a setting that only one end needs."""
+        """Apply a client-specific or server-specific setting."""
 
 
 def opening_frames(extra: dict[Setting, int], window_bytes: int = CONNECTION_WINDOW_BYTES) -> bytes:
-    """Return the first frames of either end: its settings, and the window of the connection."""
+    """Return the initial SETTINGS frame and the WINDOW_UPDATE for the connection window."""
     settings = {
         Setting.INITIAL_WINDOW_SIZE: STREAM_WINDOW_BYTES,
         Setting.MAX_FRAME_SIZE: MAX_FRAME_BYTES,
@@ -446,7 +448,7 @@ def opening_frames(extra: dict[Setting, int], window_bytes: int = CONNECTION_WIN
 
 
 def _block_in(flags: int, payload: bytes) -> bytes:
-    """Return the part of a block in the payload of a HEADERS frame."""
+    """Return the header block fragment of a HEADERS payload."""
     if flags & PADDED:
         payload = frames.without_padding(payload)
     if flags & HAS_PRIORITY:

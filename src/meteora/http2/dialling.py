@@ -1,8 +1,8 @@
-"""Connects to one of the addresses of a name, as RFC 8305 (happy eyeballs) describes.
+"""Happy Eyeballs (RFC 8305) for hosts with several addresses.
 
-The addresses are tried in the system's order, with IPv6 and IPv4 in turns. An address without an answer delays the next
-one by `ATTEMPT_DELAY_SECONDS` only, and the first connection wins. (asyncio's event loop can do the same, but uvloop
-can't.)
+Addresses are tried in resolver order, alternating between IPv6 and IPv4. An unresponsive address delays the next
+attempt by only `ATTEMPT_DELAY_SECONDS`, and the first connection wins. asyncio's event loop has this built in, but
+uvloop does not.
 """
 
 import asyncio
@@ -22,17 +22,19 @@ Address = tuple[int, Any]
 
 
 async def open_socket(host: str, port: int, source_host: str | None = None) -> socket.socket:
-    """Return a socket that is connected to `host`. Raises `OSError` if no address of the name can be connected to.
+    """Return a socket connected to `host`. Raise `OSError` if all of its addresses fail.
 
-    `source_host` is the IP address to connect from. If it is not local, or has another family, the system chooses one.
+    `source_host` is the source IP address. If it is not local or has the wrong family, the OS chooses the source
+    address.
     """
     return await first_to_connect(in_turns(await addresses_of(host, port)), source_host)
 
 
 async def connect_protocol(protocol: asyncio.Protocol, sock: socket.socket, **options: Any) -> None:
-    """Give a connected socket to a protocol, as the event loop's `create_connection` does with these options.
+    """Attach a protocol to a connected socket, passing `options` to the loop's `create_connection`.
 
-    If that fails or is cancelled, the protocol hears that the connection is lost: uvloop closes it without a word.
+    On failure or cancellation, call the protocol's `connection_lost`, because uvloop closes the socket without doing
+    so.
     """
     try:
         await asyncio.get_running_loop().create_connection(lambda: protocol, sock=sock, **options)
@@ -42,7 +44,7 @@ async def connect_protocol(protocol: asyncio.Protocol, sock: socket.socket, **op
 
 
 async def first_to_connect(addresses: Sequence[Address], source_host: str | None = None) -> socket.socket:
-    """Return a socket that is connected to one of the addresses. Raises `OSError` if none can be connected to."""
+    """Return a socket for the first address that connects. Raise `OSError` if all addresses fail."""
     loop = asyncio.get_running_loop()
     waiting = list(addresses)
     attempts: set[asyncio.Task[socket.socket]] = set()
@@ -67,7 +69,7 @@ async def first_to_connect(addresses: Sequence[Address], source_host: str | None
 
 
 def in_turns(addresses: Iterable[Address]) -> list[Address]:
-    """Order addresses such that the families alternate, beginning with that of the first; each address once."""
+    """Deduplicate addresses and interleave their families, starting with the first address."""
     by_family: dict[int, list[Address]] = {}
     for family, address in dict.fromkeys(addresses):
         by_family.setdefault(family, []).append((family, address))
@@ -89,7 +91,7 @@ async def _connected(family: int, address: Any, source_host: str | None) -> sock
 
 
 async def _give_up(attempts: set[asyncio.Task[socket.socket]]) -> None:
-    """End the attempts that are left; one of them may have connected in the same instant as another."""
+    """Cancel the remaining attempts, and close the sockets of any that have already connected."""
     for attempt in attempts:
         attempt.cancel()
     for outcome in await asyncio.gather(*attempts, return_exceptions=True):
@@ -98,7 +100,7 @@ async def _give_up(attempts: set[asyncio.Task[socket.socket]]) -> None:
 
 
 def cause_of(failures: Sequence[OSError]) -> OSError:
-    """Return one error for all failures, with each reason once."""
+    """Combine the failures into one error, without duplicate reasons."""
     if len({failure.errno for failure in failures}) == 1:
         return failures[0]
     return OSError("; ".join(dict.fromkeys(str(failure.strerror or failure) for failure in failures)))

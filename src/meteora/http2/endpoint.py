@@ -1,4 +1,4 @@
-"""Listening on the addresses of one host: all connections there, and the limits that they share."""
+"""The listening sockets of one host, their connections, and the limits that they share."""
 
 import asyncio
 import socket
@@ -17,11 +17,12 @@ from meteora.http2.server_stream import Route
 from meteora.tls import IncomingTls
 
 SWEEP_SECONDS: Final = 2.0
-"""Seconds between checks for clients that keep the node waiting. A body that is incomplete at the second check is
-passed on in parts."""
+"""Seconds between sweeps for stalled clients. A body that is still incomplete at its second sweep is streamed to its
+route.
+"""
 
 IDLE_SHARE: Final = 8
-"""At most an eighth of the allowed connections is closed for being idle at a time."""
+"""One sweep closes idle connections up to about an eighth of the connection limit."""
 
 _BAD_REQUEST: Final = (
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain; charset=utf-8\r\nconnection: close\r\n\r\n"
@@ -31,8 +32,8 @@ _BAD_REQUEST: Final = (
 class Endpoint(EndpointState[ServerConnection]):
     """The listeners on the addresses of one host, with all their connections.
 
-    `route` gets the headers that select a route (see `Field`), and returns the route or raises `StreamFault`. The
-    endpoint caches the route, so it must depend on those headers alone. With `tls`, connections begin with a handshake.
+    `route` receives the routing headers (see `Field`), and returns a route or raises `StreamFault`. The result is
+    cached, so it must depend only on those headers. With `tls`, connections start with a TLS handshake.
     """
 
     def __init__(
@@ -41,7 +42,7 @@ class Endpoint(EndpointState[ServerConnection]):
         super().__init__(route, bounds or Bounds())
         self._tls = tls
         self._refused = (0, 0)
-        """Connections and requests that were rejected before the last check."""
+        """Counts of rejected connections and requests at the last sweep."""
         self._acceptor = Acceptor(self._free_connections, self._warn_of_exhaustion)
         self._sweeper: asyncio.TimerHandle | None = None
 
@@ -52,9 +53,9 @@ class Endpoint(EndpointState[ServerConnection]):
         plain: Collection[socket.socket] = (),
         protocols: Mapping[socket.socket, Protocols] | None = None,
     ) -> None:
-        """Accept connections on listening sockets, which `stop` closes; up to `backlog` wait on each of them.
+        """Start accepting connections on `listeners`, each with the given `backlog`. `stop` closes them.
 
-        Those that are also in `plain` speak no TLS. Those in `protocols` serve these, and not the endpoint's.
+        Listeners in `plain` don't use TLS. `protocols` overrides the endpoint's protocols for individual listeners.
         """
         loop = asyncio.get_running_loop()
         for listener in listeners:
@@ -73,7 +74,7 @@ class Endpoint(EndpointState[ServerConnection]):
         return tls.new_layer(lambda: ServerConnection(self, protocols), _farewell)
 
     def _takes_connection(self, reason: str) -> bool:
-        """Return whether one more connection fits. If none does, an unfinished handshake is dropped for it."""
+        """Return whether another connection fits. At the limit, first evict the oldest pending handshake."""
         if self._tls is not None and self._tls.handshakes and self._free_connections() <= 0:
             self._tls.drop_oldest(reason)
         return self._free_connections() > 0
@@ -97,19 +98,19 @@ class Endpoint(EndpointState[ServerConnection]):
                 connection.leave()
 
     def drain(self) -> None:
-        """Stop listening, and ask all clients to make new requests elsewhere. Serve requests in transit."""
+        """Stop listening and ask all clients to send new requests elsewhere. In-flight requests are served."""
         self._stop_listening()
         for connection in tuple(self.connections):
             connection.drain()
 
     async def drained(self) -> None:
-        """Return when each client has got the message of `drain`, or has had time to."""
+        """Wait until every client has acknowledged the GOAWAY from `drain` or timed out."""
         heard = [connection.heard for connection in self.connections if connection.heard is not None]
         if heard:
             await asyncio.wait(heard)
 
     def leave(self) -> None:
-        """Take no more requests, and tell clients so; each connection ends when its last request is answered."""
+        """Stop accepting requests and notify clients. Each connection closes after its last response."""
         self._stop_listening()
         for connection in tuple(self.connections):
             connection.leave()
@@ -119,7 +120,7 @@ class Endpoint(EndpointState[ServerConnection]):
         self._acceptor.close()
 
     async def stop(self, seconds: float) -> None:
-        """Take no more requests; cut connections off that have not ended after `seconds`."""
+        """Stop accepting requests, and abort connections that are still open after `seconds`."""
         if self._sweeper is not None:
             self._sweeper.cancel()
         self._stop_listening()
@@ -138,7 +139,7 @@ class Endpoint(EndpointState[ServerConnection]):
 
 
 class _TurnedAway(asyncio.Protocol):
-    """A connection that is closed as soon as it is made: its protocol is not known then."""
+    """A rejected connection. It closes without a response, because the client's protocol is unknown."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Close the connection."""
@@ -146,9 +147,10 @@ class _TurnedAway(asyncio.Protocol):
 
 
 def _farewell(said: bytes, reason: str) -> bytes:
-    """Return the reason why a client is rejected, as GOAWAY, or in HTTP/1.1 if the client has begun to speak that.
+    """Encode a rejection as GOAWAY, or as HTTP/1.1 if the client's first bytes are not the HTTP/2 preface.
 
-    No settings come before that GOAWAY: a client would take the connection for a good one, and make the next at once.
+    No SETTINGS frame precedes the GOAWAY. Otherwise the client would treat the connection as successful and reconnect
+    without backoff.
     """
     if said and not PREFACE.startswith(said[: len(PREFACE)]):
         return _BAD_REQUEST + reason.encode() + b"\n"

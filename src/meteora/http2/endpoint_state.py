@@ -1,4 +1,4 @@
-"""The state that all connections of one endpoint share: routes, limits and counts."""
+"""The state shared by all connections of an endpoint: routes, limits and counters."""
 
 import asyncio
 from collections.abc import Callable
@@ -13,8 +13,9 @@ from meteora.observability.logs import OnceLog, get_logger
 from meteora.tls import PeerCertificate
 
 RESERVED_REQUESTS: Final = 4096
-"""Requests of reserved routes at a time on all connections: probes, health and status. They have their own limit, so
-ordinary requests can't displace them."""
+"""Limit on concurrent requests to reserved routes (probes, health and status) across all connections. The separate
+limit keeps ordinary requests from starving them.
+"""
 
 TOLD_AGAIN_SECONDS: Final = 60.0
 """Seconds between log lines about rejected clients."""
@@ -25,53 +26,53 @@ _log = get_logger("http2")
 
 
 class OtherConnection(Protocol):
-    """A connection whose client speaks another protocol than HTTP/2."""
+    """A connection that uses a protocol other than HTTP/2."""
 
     def data_received(self, data: bytes) -> None:
-        """Take data, as `asyncio.Protocol.data_received`."""
+        """Process data, like `asyncio.Protocol.data_received`."""
 
     def eof_received(self) -> bool | None:
-        """Return whether to keep the connection open, as `asyncio.Protocol.eof_received`."""
+        """Return whether to keep the connection open, like `asyncio.Protocol.eof_received`."""
 
     def connection_lost(self) -> None:
-        """Note that the client has disconnected."""
+        """Clean up after the connection has closed."""
 
     def pause_writing(self) -> None:
-        """Pause, as `asyncio.Protocol.pause_writing`."""
+        """Pause writing, like `asyncio.Protocol.pause_writing`."""
 
     def resume_writing(self) -> None:
-        """Resume, as `asyncio.Protocol.resume_writing`."""
+        """Resume writing, like `asyncio.Protocol.resume_writing`."""
 
     def sweep(self, now: float) -> None:
-        """Drop a client that has stopped in the middle of a request. Called every few seconds."""
+        """Disconnect the client if it has timed out. Called every few seconds."""
 
     def is_idle_again(self) -> bool:
-        """Return whether no request came since the last call, and none is in progress."""
+        """Return whether no request has arrived since the last call and none is in progress."""
 
     def drain(self) -> None:
-        """Serve one more request at most, and tell its client that the connection closes then."""
+        """Serve at most one more request, and announce in its response that the connection will close."""
 
     def leave(self) -> None:
-        """Take no more requests, and close the transport when the last one is answered."""
+        """Stop accepting requests, and close the transport after the last response."""
 
 
 OpenOther = Callable[[asyncio.Transport, tuple[str, int] | None, PeerCertificate | None], OtherConnection]
-"""Takes a transport, the client's host and port, and its certificate."""
+"""A connection factory, called with the transport, the client's host and port, and the client certificate."""
 
 
 class Protocols:
-    """The service of some listeners."""
+    """The routes and protocols that a group of listeners serves."""
 
     def __init__(self, route: Callable[[Headers], Route], open_other: OpenOther | None = None) -> None:
         self.routes = KnownRoutes(route)
         self.open_other = open_other
-        """Takes over connections whose clients speak another protocol. Without it, they are rejected."""
+        """Factory for connections that don't use HTTP/2. If None, such connections are rejected."""
         self.speaks_http2 = True
-        """Otherwise a client of HTTP/2 loses its connection before it gets the settings."""
+        """Whether HTTP/2 is served. If not, HTTP/2 clients are disconnected before SETTINGS is sent."""
 
 
 class EndpointState(Protocols, Generic[ConnectionT]):
-    """The part of an endpoint that its connections use. Its protocols serve the listeners without their own."""
+    """The part of an endpoint that its connections use, including the listeners' default protocols."""
 
     def __init__(self, route: Callable[[Headers], Route], bounds: Bounds) -> None:
         super().__init__(route)
@@ -79,12 +80,12 @@ class EndpointState(Protocols, Generic[ConnectionT]):
         self.held = HeldBytes(self.bounds.max_held_bytes)
         self.turns = Turns()
         self.requests = [0, 0]
-        """Requests in progress on all connections: ordinary ones, and those of reserved routes."""
+        """Counts of ordinary and of reserved requests in progress across all connections."""
         self.max_requests = (self.bounds.max_requests, RESERVED_REQUESTS)
         self.is_crowded = False
-        """Whether a client was rejected between the last two checks."""
+        """Whether a connection or request was rejected between the last two sweeps."""
         self.refused_connections = self.refused_requests = 0
-        """Connections and requests beyond the limits since the endpoint was made."""
+        """Total connections and requests rejected because of the limits."""
         self.told = OnceLog(_log, again_after_seconds=TOLD_AGAIN_SECONDS)
         self.connections: set[ConnectionT] = set()
         self.is_stopping = False

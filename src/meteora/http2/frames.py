@@ -1,4 +1,4 @@
-"""Frames in their binary form (RFC 9113, sections 4 and 6), and the errors for broken rules."""
+"""The frame wire format (RFC 9113, sections 4 and 6) and protocol errors."""
 
 import struct
 from enum import IntEnum
@@ -10,14 +10,13 @@ PREFACE: Final = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 HEAD_BYTES: Final = 9
 
 HEAD: Final = struct.Struct(">BHBBL")
-"""Length (its upper byte, its lower two), kind, flags, stream."""
+"""Frame header: length (high byte, low two bytes), type, flags, stream id."""
 
 MIN_FRAME_BYTES: Final = 16_384
-"""The longest payload that every peer accepts."""
+"""The largest payload that every peer must accept."""
 
 MAX_FRAME_BYTES: Final = 256 << 10
-"""The longest payload that this end accepts: a few frames for a large value, and little memory for an incomplete one.
-"""
+"""The largest payload that this side accepts. Large values need few frames, and a partial frame needs little memory."""
 
 MAX_WINDOW_BYTES: Final = 2**31 - 1
 
@@ -28,9 +27,9 @@ DEFAULT_WINDOW_BYTES: Final = 65_535
 DEFAULT_TABLE_BYTES: Final = 4_096
 
 MAX_REASON_BYTES: Final = 1_000
-"""Bytes of the reason in a GOAWAY frame. It may quote the peer, and must fit into a frame that every peer accepts."""
+"""Maximum bytes of a GOAWAY reason. The reason may quote the peer's input, and must fit in `MIN_FRAME_BYTES`."""
 
-# Kinds. Plain numbers, because each frame is compared with them.
+# Frame types. These are plain integers for speed, because every frame is compared against them.
 DATA: Final = 0
 HEADERS: Final = 1
 PRIORITY: Final = 2
@@ -84,7 +83,7 @@ class ErrorCode(IntEnum):
 
 
 class ConnectionFault(Exception):
-    """The peer broke a rule after which its further frames can't be understood or trusted: the connection ends."""
+    """A connection error: the peer's later frames can't be parsed or trusted, so the connection closes."""
 
     def __init__(self, code: ErrorCode, reason: str) -> None:
         super().__init__(reason)
@@ -92,7 +91,7 @@ class ConnectionFault(Exception):
 
 
 class StreamFault(Exception):
-    """The peer broke a rule that concerns only one stream, which ends."""
+    """A stream error: a protocol violation that resets only one stream."""
 
     def __init__(self, code: ErrorCode, reason: str) -> None:
         super().__init__(reason)
@@ -125,24 +124,24 @@ def goaway_frame(last_stream_id: int, code: int, reason: str = "") -> bytes:
 
 
 def word_of(payload: bytes, offset: int = 0) -> int:
-    """Return a number of 31 bits in a payload."""
+    """Return the 31-bit integer at `offset` in a payload."""
     value: int = _WORD.unpack_from(payload, offset)[0]
     return value & MAX_WINDOW_BYTES
 
 
 def code_of(payload: bytes, offset: int = 0) -> int:
-    """The 32 bits of an error code in a payload. Peers may send codes that nobody knows."""
+    """Return the 32-bit error code at `offset` in a payload. Peers may send unknown codes."""
     value: int = _WORD.unpack_from(payload, offset)[0]
     return value
 
 
 def settings_of(payload: bytes) -> list[tuple[int, int]]:
-    """The settings in a payload, known or not, in their order."""
+    """Return the settings in a payload in order, including unknown settings."""
     return list(_SETTING.iter_unpack(payload))
 
 
 def without_padding(payload: bytes) -> bytes:
-    """Return the payload of a frame that is flagged `PADDED`. Raise `ConnectionFault` if there is too much padding."""
+    """Strip the padding from a `PADDED` frame's payload. Raise `ConnectionFault` if it is invalid."""
     if not payload or payload[0] >= len(payload):
         raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, "padding exceeds the frame payload")
     return payload[1 : len(payload) - payload[0]]

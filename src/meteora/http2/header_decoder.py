@@ -17,18 +17,18 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 _MAX_NUMBER_BITS: Final = 35
-"""Bits of a number behind its prefix. The limit keeps a number without end from taking quadratic time."""
+"""Maximum bits of an integer after its prefix. An unbounded integer would take quadratic time to decode."""
 
 _STATIC: Final = [Field(name, value) for name, value in HeaderTable.STATIC_TABLE]
 
 _LONGEST_CODE_BITS: Final = 30
 
 _SYMBOLS: Final = {1 << REQUEST_CODES_LENGTH[byte] | REQUEST_CODES[byte]: bytes([byte]) for byte in range(256)}
-"""Huffman's code (appendix B). A bit in front of each code marks its length."""
+"""Symbols by Huffman code (appendix B). A leading 1 bit marks the length of each code."""
 
 
 def _short_code(byte: int) -> tuple[bytes, int]:
-    """Return the symbol whose code begins a byte, and the code's length; 0 if it is longer than the byte."""
+    """Return the symbol and length of the code that starts `byte`. The length is 0 for codes over 8 bits."""
     codes = [(1 << length | byte >> (8 - length), length) for length in range(1, 9)]
     return next(((_SYMBOLS[code], length) for code, length in codes if code in _SYMBOLS), (b"", 0))
 
@@ -37,11 +37,11 @@ _SHORT_CODES: Final = [_short_code(byte) for byte in range(256)]
 
 
 class HeaderDecoder:
-    """The decoder for one peer. It gets each block in order, unless the block is known from the same generation."""
+    """A connection's HPACK decoder. It must see all blocks in order, except those cached in this generation."""
 
     def __init__(self) -> None:
         self.generation = 0
-        """Number of changes of the table. After each, the same block may have another meaning."""
+        """Number of dynamic table changes. After a change, the same block may decode differently."""
         self._table: list[Field] = []
         """The dynamic table, oldest entry first."""
         self._table_bytes = 0
@@ -50,11 +50,11 @@ class HeaderDecoder:
         """Position in the block that is being decoded."""
 
     def decode(self, block: bytes) -> Headers:
-        """Return the headers in a block. Raise `ConnectionFault` if it is malformed: then no later one can be read."""
+        """Decode a header block. Raise `ConnectionFault` if it is malformed, as later blocks depend on it."""
         return [(field.name, field.value) for field in self.fields(block)]
 
     def fields(self, block: bytes) -> list[Field]:
-        """Do the same as `decode`, and return the headers as fields."""
+        """Decode a header block like `decode`, but return `Field` objects."""
         if len(block) > MAX_HEADERS_BYTES:
             raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"headers exceed {MAX_HEADERS_BYTES} bytes")
         fields: list[Field] = []
@@ -72,7 +72,7 @@ class HeaderDecoder:
             elif first < 0x20:
                 field = self._literal(block, 0x0F)
             elif fields:
-                raise _malformed()  # A new size of the table comes before the headers (section 4.2).
+                raise _malformed()  # A table size update must precede the fields (section 4.2).
             else:
                 self._resize(self._number(block, 0x1F))
                 continue
@@ -82,10 +82,10 @@ class HeaderDecoder:
             fields.append(field)
         return fields
 
-    # The block
+    # Parsing
 
     def _literal(self, block: bytes, mask: int) -> Field:
-        """Read a header whose name is a string or in a table (section 6.2)."""
+        """Read a literal field with a literal or indexed name (section 6.2)."""
         index = self._number(block, mask)
         name = self._entry(index).name if index else self._string(block)
         return Field(name, self._string(block))
@@ -103,7 +103,7 @@ class HeaderDecoder:
         return _from_huffman(block, start, end) if block[first_at] >= 0x80 else block[start:end]
 
     def _number(self, block: bytes, mask: int) -> int:
-        """Read a number that begins in the bits of `mask` (section 5.1)."""
+        """Read an integer whose prefix is selected by `mask` (section 5.1)."""
         number = block[self._at] & mask
         self._at += 1
         if number < mask:
@@ -118,10 +118,10 @@ class HeaderDecoder:
                 return number
         raise _malformed()
 
-    # The tables
+    # Static and dynamic tables
 
     def _entry(self, index: int) -> Field:
-        """Return an entry of the static table or, behind it, of the dynamic one (section 2.3.3)."""
+        """Look up an index in the combined static and dynamic tables (section 2.3.3)."""
         age = index - len(_STATIC)
         if not index or age > len(self._table):
             raise _malformed()
@@ -139,7 +139,7 @@ class HeaderDecoder:
         self._evict()
 
     def _evict(self) -> None:
-        """Begin a generation, and drop the oldest entries until the table fits (section 4.4)."""
+        """Start a new generation, and evict the oldest entries until the table fits (section 4.4)."""
         self.generation += 1
         while self._table_bytes > self._max_table_bytes:
             self._table_bytes -= self._table.pop(0).size_bytes
@@ -147,7 +147,7 @@ class HeaderDecoder:
 
 def _from_huffman(block: bytes, start: int, end: int) -> bytes:
     symbols: list[bytes] = []
-    # Compiled, the type makes these machine words. `bits` has the `count` bits that are read and not yet decoded.
+    # mypyc compiles `i64` to machine words. `bits` holds the `count` bits that are read but not decoded.
     bits: i64 = 0
     count: i64 = 0
     length: i64 = 0
@@ -165,7 +165,7 @@ def _from_huffman(block: bytes, start: int, end: int) -> bytes:
             raise _malformed()
         symbols.append(symbol)
         count -= length
-        # Compiled, `1 << count` has only 32 bits.
+        # Avoid a mask: in compiled code, `1 << count` has only 32 bits.
         bits -= bits >> count << count
 
 

@@ -1,7 +1,6 @@
-"""The rules for header fields (RFC 9113, sections 8.2 and 8.3), and their encoding (RFC 7541).
+"""Header field validation (RFC 9113, sections 8.2 and 8.3) and encoding (RFC 7541).
 
-Blocks that this end sends never use the dynamic table. So they mean the same on every stream of every connection, and
-are encoded once.
+Outgoing header blocks never use the dynamic table, so a block can be encoded once and reused on any connection.
 """
 
 import re
@@ -16,19 +15,19 @@ Header = tuple[bytes, bytes]
 Headers = list[Header]
 
 MAX_HEADERS_BYTES: Final = 64 * 1024
-"""Bytes of one request or response, uncompressed, with 32 bytes more for each header: the limit of most servers."""
+"""Maximum uncompressed size of a header list, including 32 bytes per field. Most servers use this limit."""
 
 _OVERHEAD_BYTES: Final = 32
-"""Bytes that each header counts beside its name and its value (RFC 7541, section 4.1)."""
+"""Bytes of overhead per field, in addition to its name and value (RFC 7541, section 4.1)."""
 
 TABLE_EMPTIED: Final = b"\x20"
-"""Prefix of a block: the size of the dynamic table is 0 (section 6.3)."""
+"""Header block prefix that sets the dynamic table size to 0 (section 6.3)."""
 
 _SHORT: Final = 127
 """Lengths below this fit into one byte (section 5.1)."""
 
 _IS_IN_NAME: Final = bytes(bool(re.fullmatch(rb"[!-9;-@\[-~]", bytes([byte]))) for byte in range(256))
-"""For each byte whether a name may have it: visible ASCII without capital letters and colons (section 8.2.1)."""
+"""Lookup table of the bytes allowed in field names: visible ASCII except uppercase and colon (section 8.2.1)."""
 
 _METHOD: Final = re.compile(rb"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _SCHEME: Final = re.compile(rb"[A-Za-z][A-Za-z0-9+.-]*")
@@ -47,7 +46,7 @@ _ROUTING: Final = _PSEUDO | frozenset([b"content-length", b"content-type", b"exp
 
 
 def encode_headers(headers: Iterable[Header]) -> bytes:
-    """Return a block that leaves the dynamic table alone: literal fields without indexing (RFC 7541, section 6.2.2)."""
+    """Encode headers as literal fields without indexing (RFC 7541, section 6.2.2)."""
     return b"".join([b"\x00" + _string(name) + _string(value) for name, value in headers])
 
 
@@ -64,7 +63,7 @@ def _string(text: bytes) -> bytes:
 
 
 class Field:
-    """A header as the decoder has it. Later blocks refer to the same object, so it is checked once."""
+    """A decoded header field. Blocks share the object of an indexed field, so it is validated only once."""
 
     __slots__ = ("is_checked", "is_pseudo", "is_routing", "name", "route_key", "size_bytes", "value")
 
@@ -74,10 +73,13 @@ class Field:
         self.size_bytes = len(name) + len(value) + _OVERHEAD_BYTES
         self.is_checked = self.is_pseudo = self.is_routing = False
         self.route_key = b""
-        """After `check`: an unambiguous form of a header that selects a request's route, and so `is_routing`."""
+        """Unambiguous route cache key. `check` sets it for routing headers."""
 
     def check(self) -> None:
-        """Classify a request's header. Raise `StreamFault` for a malformed one that `check_request` does not get."""
+        """Classify a request header. Raise `StreamFault` if a non-routing header is malformed.
+
+        `check_request` validates the routing headers.
+        """
         if self.name in _ROUTING:
             self.route_key = b"%b %d %b" % (self.name, len(self.value), self.value)
             self.is_routing, self.is_pseudo = True, self.name in _PSEUDO
@@ -87,13 +89,13 @@ class Field:
 
 
 def check_request(headers: Headers) -> None:
-    """Raise `StreamFault` unless these are the headers of a request (section 8.3.1)."""
+    """Raise `StreamFault` unless these are valid request headers (section 8.3.1)."""
     pseudo, fields = _check_fields(headers, _PSEUDO), dict(headers)
     method, authority = fields.get(b":method", b""), fields.get(b":authority")
     if not _METHOD.fullmatch(method):
         raise _malformed(b":method")
     if method == b"CONNECT":
-        # Section 8.5: it names a host, and nothing there.
+        # Section 8.5: CONNECT has an authority, but no scheme or path.
         if pseudo != _CONNECT:
             raise _malformed(b":method")
         return
@@ -107,18 +109,18 @@ def check_request(headers: Headers) -> None:
 
 
 def check_response(headers: Headers) -> None:
-    """Raise `StreamFault` unless these are the headers of a response (section 8.3.2)."""
+    """Raise `StreamFault` unless these are valid response headers (section 8.3.2)."""
     if not _check_fields(headers, _STATUS) or not _STATUS_VALUE.fullmatch(dict(headers)[b":status"]):
         raise _malformed(b":status")
 
 
 def check_trailers(headers: Headers) -> None:
-    """Raise `StreamFault` for headers that can't come behind a body (section 8.1)."""
+    """Raise `StreamFault` unless these are valid trailers (section 8.1)."""
     _check_fields(headers, _NONE)
 
 
 def _check_fields(headers: Headers, allowed: frozenset[bytes]) -> set[bytes]:
-    """Return the names of the pseudo-headers. Raise `StreamFault` for a field that breaks a rule."""
+    """Return the pseudo-header names. Raise `StreamFault` if a field is invalid."""
     pseudo: set[bytes] = set()
     has_regular = False
     for name, value in headers:
@@ -141,14 +143,14 @@ def _check_regular(name: bytes, value: bytes) -> None:
 
 
 def _is_value(text: bytes) -> bool:
-    """Return whether a value has no zero, no line end, and no white space around it (section 8.2.1)."""
+    """Return whether a value is free of NUL, CR, LF and surrounding whitespace (section 8.2.1)."""
     if not text:
         return True
     return not (text[0] in (9, 32) or text[-1] in (9, 32) or 0 in text or 10 in text or 13 in text)
 
 
 def content_length_of(headers: Headers) -> int | None:
-    """Return the stated length of the body; None if there is none. Raise `StreamFault` if it is malformed."""
+    """Return the content-length, or None if it is absent. Raise `StreamFault` if it is malformed."""
     stated = {value for name, value in headers if name == b"content-length"}
     if not stated:
         return None

@@ -1,11 +1,11 @@
-"""Detection of silent peers that are gone."""
+"""Dead peer detection with keepalive pings."""
 
 import asyncio
 from collections.abc import Callable
 
 
 class Keepalive:
-    """Pings a peer after `seconds` of silence, and disconnects it if it does not answer within the same time."""
+    """A timer that pings a peer after `seconds` of silence, and disconnects it after another `seconds`."""
 
     __slots__ = (
         "_delay",
@@ -27,7 +27,7 @@ class Keepalive:
         disconnect: Callable[[str], None],
         delay: Callable[[], float] | None = None,
     ) -> None:
-        """`delay` returns the seconds that a ping may wait behind earlier data. The peer gets that much more time."""
+        """Start the timer. `delay` returns extra seconds to allow for a ping queued behind other data."""
         self._delay = delay
         self._loop = loop
         self._disconnect = disconnect

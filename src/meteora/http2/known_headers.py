@@ -1,7 +1,8 @@
-"""The meaning of a request's headers, by two caches.
+"""Two caches that speed up the parsing and routing of request headers.
 
-A connection recognises a repeated block by its bytes, and does not decode it. Other blocks differ in a timeout, a
-request id or a trace. Those headers don't select the route, so the endpoint finds the route in its own cache.
+Each connection caches header blocks by their bytes, so a repeated block is not decoded again. Other blocks typically
+differ only in a timeout, request id or trace context. Those headers don't affect routing, so such blocks still hit the
+endpoint's route cache.
 """
 
 from collections.abc import Callable
@@ -13,16 +14,16 @@ from meteora.http2.headers import Field, Headers, check_request, content_length_
 from meteora.http2.server_stream import Known, Route, inviting
 
 MAX_BLOCK_BYTES: Final = 1024
-"""Length of a cached block, and of the headers of a cached route."""
+"""Maximum bytes of a cached header block, and of a cached route's headers."""
 
 MAX_BLOCKS: Final = 64
-"""Blocks that one connection caches."""
+"""Maximum cached header blocks per connection."""
 
 MAX_KNOWN: Final = 16_384
-"""Blocks that all connections of an endpoint cache, of some 3 KiB each at most. Others are decoded each time."""
+"""Maximum cached header blocks per endpoint, each up to about 3 KiB. Further blocks are decoded every time."""
 
 MAX_ROUTES: Final = 1024
-"""Routes that an endpoint caches."""
+"""Maximum cached routes per endpoint."""
 
 _NOT_IMPLEMENTED: Final = encode_headers([(b":status", b"501")])
 _NO_TUNNEL: Final = Route(lambda stream: stream.send_headers(_NOT_IMPLEMENTED, is_end=True))
@@ -30,16 +31,16 @@ _NO_TUNNEL: Final = Route(lambda stream: stream.send_headers(_NOT_IMPLEMENTED, i
 
 
 class KnownRoutes:
-    """The routes of one endpoint, by the headers that select them."""
+    """An endpoint's route cache, keyed by the routing headers."""
 
     def __init__(self, route: Callable[[Headers], Route]) -> None:
         self._route = route
         self._routes: dict[tuple[bytes, ...], Known] = {}
         self.blocks = 0
-        """Blocks that all connections of the endpoint have cached."""
+        """Number of header blocks cached across the endpoint's connections."""
 
     def meaning(self, fields: list[Field]) -> Known:
-        """Return what headers mean for a request. Raise `StreamFault` if they are malformed."""
+        """Validate request headers and resolve their route. Raise `StreamFault` if they are malformed."""
         keys: list[bytes] = []
         others: dict[bytes, bytes] = {}
         for field in fields:
@@ -71,9 +72,10 @@ class KnownRoutes:
 
 
 class KnownHeaders:
-    """The known blocks of headers of one connection, with their meanings.
+    """A connection's cache of parsed header blocks.
 
-    Invariant: no block is kept across a change of the decoder's table, after which its bytes may have another meaning.
+    Invariant: the cache is cleared whenever the dynamic table changes, because the same bytes may then decode
+    differently.
     """
 
     __slots__ = ("_decoder", "_is_lasting", "_routes", "blocks")
@@ -83,10 +85,10 @@ class KnownHeaders:
         self._decoder = decoder
         self.blocks: dict[bytes, Known] = {}
         self._is_lasting = False
-        """Whether the block that was decoded last would mean the same again."""
+        """Whether the last decoded block left the dynamic table unchanged, and so can be cached."""
 
     def decode(self, block: bytes) -> list[Field]:
-        """Return the headers in a block that is not known."""
+        """Decode a header block that is not in the cache."""
         generation = self._decoder.generation
         headers = self._decoder.fields(block)
         self._is_lasting = self._decoder.generation == generation
@@ -95,7 +97,7 @@ class KnownHeaders:
         return headers
 
     def learn(self, block: bytes, headers: list[Field]) -> Known:
-        """Return what the block that was decoded last means for a request, and cache it. Raises `StreamFault`."""
+        """Resolve the route of the last decoded block, and cache it if possible. May raise `StreamFault`."""
         known = self._routes.meaning(headers)
         if self._is_lasting and len(block) <= MAX_BLOCK_BYTES:
             if len(self.blocks) >= MAX_BLOCKS:
@@ -106,6 +108,6 @@ class KnownHeaders:
         return known
 
     def forget(self) -> None:
-        """Forget all blocks."""
+        """Clear the cache."""
         self._routes.blocks -= len(self.blocks)
         self.blocks.clear()

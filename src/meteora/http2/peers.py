@@ -1,10 +1,10 @@
-"""The names of a server's clients. Limits and fair shares count by them, so each connection needs its own."""
+"""Client addresses. Limits and fair shares are keyed by address, so each connection needs a unique one."""
 
 from itertools import count
 from typing import Final
 
 UNIX: Final = "unix"
-"""The host of all clients on a Unix socket. Their port is the number of the connection."""
+"""Placeholder host for Unix socket clients. Their port is a connection sequence number."""
 
 _numbers: Final = count(1)
 

@@ -1,11 +1,11 @@
-"""The sending half of a connection: frames, flow control, and the order of streams.
+"""The sending half of a connection: framing, flow control and stream scheduling.
 
 Invariants:
 
-- Frames are written in the order of the calls, in one write per iteration of the event loop unless they are long,
-  or their sender asks for a write at once.
-- No data exceeds the peer's windows, and streams take turns, a frame each.
-- The answers that a peer can cause have a limit: a peer that does not read them is disconnected.
+- Frames are written in call order. They are batched into one write per event loop iteration, unless the batch is large
+  or the caller flushes.
+- Data never exceeds the peer's windows. Streams are served round-robin, one frame at a time.
+- Buffered control frames are limited. A peer that triggers too many without reading them is disconnected.
 """
 
 import asyncio
@@ -27,40 +27,41 @@ from meteora.http2.headers import TABLE_EMPTIED
 from meteora.http2.stream import Stream, StreamOwner
 
 UNREAD_BYTES: Final = 16 << 10
-"""Bytes that may wait for the peer in the socket's buffer on every connection, without being counted."""
+"""High-water mark of the transport's write buffer. Output below it does not count as held bytes."""
 
 MAX_CONTROL_FRAMES: Final = 10_000
-"""Headers, and answers to pings, settings and broken streams, that may wait for a peer that does not read. None of them
-waits in a stream. With more, the peer is disconnected."""
+"""Maximum header, RST_STREAM and acknowledgement frames to buffer for a peer that is not reading. These frames bypass
+the stream queues. Above the limit, the peer is disconnected.
+"""
 
 MAX_CONTROL_BYTES: Final = 4 << 20
-"""The same limit in bytes."""
+"""Maximum total bytes of the frames that `MAX_CONTROL_FRAMES` counts."""
 
 _WRITE_BYTES: Final = 512 << 10
-"""Bytes of data in one write. The rest waits in the streams, which can still drop it."""
+"""Batched data bytes that trigger a write. The rest stays in the stream queues, where it can still be discarded."""
 
 _TURN_BYTES: Final = 2 << 20
-"""Bytes of data in one iteration of the event loop, if the socket takes them: the events of one write to the log."""
+"""Data bytes to send per event loop iteration if the socket accepts them, sized for the events of one log write."""
 
 _TCP_INFO: Final = 11
 _ROUND_TRIP: Final = struct.Struct("=68xI")
-"""Linux: the socket option with facts about a connection, and the position of `tcpi_rtt` in it, in microseconds."""
+"""Linux's TCP_INFO socket option, and the layout that extracts `tcpi_rtt` (microseconds)."""
 
 _TAKEN: Final = struct.Struct("=120xQ16xI52xQQ")
-"""Positions of other facts there: bytes that were acknowledged, not sent, sent, and sent again."""
+"""Layout that extracts the acknowledged, unsent, sent and retransmitted byte counts from TCP_INFO."""
 
 
 class Sender(StreamOwner):
-    """The part of a connection that writes."""
+    """The sending half of a connection."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
-        """`loop` is the running one if it is None."""
+        """Create a sender on `loop`, which defaults to the running loop."""
         self.loop = loop or asyncio.get_running_loop()
         self.streams: dict[int, Stream] = {}
-        """Streams that are not over at both ends."""
+        """Open and half-closed streams, by id."""
         self.max_send_bytes = MIN_FRAME_BYTES
         self.is_clear = True
-        """Whether data waits only for the windows."""
+        """Whether data can be written immediately, provided that it fits the flow-control windows."""
         self.send_window = frames.DEFAULT_WINDOW_BYTES
         self._transport: asyncio.Transport
         self._out: list[bytes | memoryview] = []
@@ -69,45 +70,45 @@ class Sender(StreamOwner):
         """Control frames that were written while the transport was paused."""
         self._is_flush_due = self._is_paused = self._is_table_emptied = self._is_closing = False
         self._waiting: dict[int, Stream] = {}
-        """Streams with data to send, in the order of their turns."""
+        """Streams with queued data, in round-robin order."""
 
     # asyncio.Protocol
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Set the limit of the transport's buffer."""
+        """Store the transport and set its write buffer limit."""
         # uvloop's transports don't inherit from asyncio's.
         self._transport = cast(asyncio.Transport, transport)
         self._transport.set_write_buffer_limits(high=UNREAD_BYTES)
 
     def pause_writing(self) -> None:
-        """Note that the transport's buffer is full."""
+        """Pause sending, because the transport's buffer is full."""
         self._is_paused = True
         self.is_clear = False
 
     def resume_writing(self) -> None:
-        """Continue to send."""
+        """Resume sending."""
         self._is_paused = False
         self._control_frames = self._control_bytes = 0
         self._pump_waiting()
 
     @property
     def is_closing(self) -> bool:
-        """Return whether the connection takes no more data."""
+        """Whether the connection is closing or closed."""
         return self._is_closing
 
     def close(self) -> None:
-        """End the connection when all written data are sent."""
+        """Close the connection after flushing buffered frames."""
         if not self._is_closing:
             self._is_closing = True
             self.flush()
             self._transport.close()
 
     def abort(self) -> None:
-        """End the connection at once."""
+        """Close the connection immediately."""
         self._is_closing = True
         self._transport.abort()
 
-    # Facts from the operating system
+    # TCP statistics
 
     def round_trip_seconds(self) -> float | None:
         """Return the smoothed round-trip time to the peer; None if the system doesn't report it."""
@@ -119,9 +120,9 @@ class Sender(StreamOwner):
             return None
 
     def bytes_taken(self) -> tuple[int, int] | None:
-        """Return the bytes that the peer's system has acknowledged, and that number after it has got all.
+        """Return the bytes that the peer's TCP stack has acknowledged, and the total bytes written.
 
-        They include the bytes of TLS. Return None if the system doesn't report them.
+        Both counts include TLS overhead. Return None if the OS doesn't report them.
         """
         try:
             sock = self._transport.get_extra_info("socket")
@@ -143,7 +144,7 @@ class Sender(StreamOwner):
             self.loop.call_soon(self._flush_due)
 
     def _write_control(self, data: bytes) -> None:
-        """Write a frame that the peer's windows don't limit."""
+        """Write a frame that is not subject to flow control."""
         if self._is_paused:
             self._control_frames += 1
             self._control_bytes += len(data)
@@ -172,7 +173,7 @@ class Sender(StreamOwner):
                 self._transport.write(data)
 
     def write_headers(self, stream_id: int, block: bytes, *, is_end: bool) -> None:
-        """Write a block of headers, in as many frames as it needs."""
+        """Write a header block, with CONTINUATION frames if necessary."""
         if self._is_table_emptied:
             self._is_table_emptied = False
             self.is_clear = not (self._is_paused or self._waiting)
@@ -188,7 +189,7 @@ class Sender(StreamOwner):
         self._write_control(frames.frame(CONTINUATION, END_HEADERS, stream_id, parts[-1]))
 
     def try_send(self, stream: Stream, data: bytes) -> bool:
-        """Write one frame of data to the socket, if it has to wait for nothing. Return whether it was written."""
+        """Write one DATA frame to the socket if that is possible immediately. Return whether it was written."""
         size = len(data)
         if not self.is_clear or size > self.send_window or size > stream.send_window or size > self.max_send_bytes:
             return False
@@ -205,7 +206,7 @@ class Sender(StreamOwner):
         self._pump_waiting()
 
     def _pump_waiting(self) -> None:
-        """Send a frame of each stream in turn, as long as data may be sent."""
+        """Send queued data round-robin, one frame per stream, until a limit is reached."""
         waiting = self._waiting
         while waiting and not self._is_paused and self._turn_bytes + self._out_bytes < _TURN_BYTES:
             if self._out_bytes >= _WRITE_BYTES:
@@ -226,11 +227,11 @@ class Sender(StreamOwner):
             self._finish_queue(stream)
             return False
         data = queue[0]
-        # A stream's window is negative after settings that made it smaller than what was sent.
+        # A stream's window can be negative after the peer reduces INITIAL_WINDOW_SIZE.
         window = max(0, min(self.send_window, stream.send_window, self.max_send_bytes))
         count = min(window, len(data))
         if count == 0 and data:
-            return False  # Continues when the peer enlarges the stream's window.
+            return False  # Sending resumes when the peer increases the stream's window.
         if count == len(data):
             queue.popleft()
         else:
@@ -255,13 +256,13 @@ class Sender(StreamOwner):
             self.finish_local(stream)
 
     def finish_local(self, stream: Stream) -> None:
-        """Note that this end sends no more on the stream."""
+        """Mark the local side of the stream as closed."""
         stream.is_local_done = True
         if stream.is_remote_done:
             self._forget(stream)
 
     def finish_remote(self, stream: Stream) -> None:
-        """Note that the peer sends no more on the stream."""
+        """Mark the remote side of the stream as closed."""
         stream.is_remote_done = True
         if stream.is_local_done:
             self._forget(stream)

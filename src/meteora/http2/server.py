@@ -1,7 +1,7 @@
-"""The server's end of a connection: passes each request to the route of its headers.
+"""The server side of an HTTP/2 connection, which routes each request by its headers.
 
-Two shortcuts make it fast. It recognises repeated headers by their bytes, without decoding them. And a route that needs
-only the whole body gets it in the callback that read the last frame from the socket, without a task.
+There are two fast paths. Repeated header blocks are looked up by their bytes instead of being decoded. A route that
+needs only the complete body is called directly from the socket's read callback, without a task.
 """
 
 import asyncio
@@ -22,31 +22,32 @@ from meteora.http2.server_stream import Responder, ServerStream, Taken
 from meteora.http2.stream import Stream, StreamEnded
 
 MAX_STREAMS: Final = 2048
-"""Requests at a time on one connection. Clients with more of them wait."""
+"""Maximum concurrent streams per connection. Clients queue any further requests."""
 
 MAX_RESETS: Final = 2 * MAX_STREAMS
 RESETS_SECONDS: Final = 10.0
-"""Unanswered requests that a client may reset on one connection within these seconds. Resets for a broken rule count as
-well, and so do empty frames of data that end nothing. A client that does more is cut off, since it makes work on
-purpose ("rapid reset", CVE-2023-44487; "MadeYouReset", CVE-2025-8671; "empty frames", CVE-2019-9518)."""
+"""A client may reset `MAX_RESETS` unanswered requests per connection within `RESETS_SECONDS`. Resets caused by protocol
+violations also count, as do empty DATA frames without END_STREAM. A client that exceeds the limit is disconnected as
+abusive ("rapid reset", CVE-2023-44487; "MadeYouReset", CVE-2025-8671; "empty frames", CVE-2019-9518).
+"""
 
 OPENING_SECONDS: Final = 10.0
-"""Seconds for a client to send its preface and its settings."""
+"""Timeout for receiving the client's preface and SETTINGS."""
 
 DRAIN_SECONDS: Final = 0.5
-"""Seconds for a client to get the message of `drain`: a few round trips around the earth."""
+"""Seconds to wait for a client to acknowledge the GOAWAY from `drain`: a few intercontinental round trips."""
 
 WHOLE_BYTES: Final = 256 << 10
-"""Longer bodies are passed on before they are complete."""
+"""Body size in bytes above which a request is dispatched before it is complete."""
 
 _MAX_GIVEN_UP: Final = MAX_RESETS
-"""Streams that this end has ended early and remembers. Frames for older ones have arrived long ago."""
+"""Number of locally reset streams to remember. Older streams no longer have frames in flight."""
 
 _MAX_SKIPPED: Final = 64
-"""Gaps between the ids of a client's streams that are remembered; clients leave none."""
+"""Number of gaps in a client's stream ids to remember. Clients normally leave no gaps."""
 
 _DRAINED: Final = b"drained?"
-"""Payload of the ping whose answer shows that a client has got the message of `drain`."""
+"""Payload of the PING whose acknowledgement confirms that the client received the GOAWAY from `drain`."""
 
 _NO_HTTP_2: Final = (
     b"HTTP/1.1 505 HTTP Version Not Supported\r\ncontent-type: text/plain; charset=utf-8\r\nconnection: close\r\n\r\n"
@@ -55,7 +56,7 @@ _NO_HTTP_2: Final = (
 
 
 class ServerConnection(Responder):
-    """The connection of one client."""
+    """The server side of one client connection."""
 
     def __init__(self, endpoint: "EndpointState[ServerConnection]", protocols: Protocols | None = None) -> None:
         own = OwnBytes(endpoint.held, self)
@@ -67,32 +68,32 @@ class ServerConnection(Responder):
         self._last_id = -1
         """The last stream that the client has opened."""
         self._last_taken_id = 0
-        """The last stream that this end has processed: it ignores those after the final GOAWAY."""
+        """The id of the last processed stream. Streams opened after the final GOAWAY are ignored."""
         self._skipped: deque[range] = deque(maxlen=_MAX_SKIPPED)
-        """Streams that the client has passed over, and so never opened: the latest gaps."""
+        """The most recent ranges of stream ids that the client skipped."""
         self._given_up: dict[int, None] = {}
-        """The latest streams that this end has ended early, in order. More frames for them may be in transit."""
+        """Streams that this side reset recently, oldest first. Their frames may still be in flight."""
         self._known = KnownHeaders(self._protocols.routes, self._decoder)
         self._is_leaving = False
         """Whether the final GOAWAY was sent."""
         self.heard: asyncio.Future[None] | None = None
-        """Done when the client has got the message of `drain`, or has had time to; None before `drain`."""
+        """Future that resolves when the client acknowledges `drain` or times out. None before `drain`."""
         self._drainer: asyncio.TimerHandle | None = None
         self._is_swept = False
-        """Whether it was closing already at the last check."""
+        """Whether the connection was already closing at the last sweep."""
         self._is_active = False
-        """Whether data came since the last check, or a request waited for its client then."""
+        """Whether data has arrived since the last sweep, or that sweep found a request waiting for the client."""
         self._taken = Taken()
         self._swept_id = -2
-        """The last stream that the client had opened then."""
+        """The value of `_last_id` at the last sweep."""
         self._resets = 0
         self._resets_began = 0.0
         self._opening_ends = self.loop.time() + OPENING_SECONDS
         self._other: OtherConnection | None = None
-        """Takes the connection over if the client speaks another protocol."""
+        """The handler that took over the connection, if the client does not use HTTP/2."""
         self._takes_turns = endpoint.bounds.has_turns
         self._rest = b""
-        """Received data that wait for a turn. The transport reads nothing until they are processed."""
+        """Received data deferred to a later time slice. Reading is paused until it has been processed."""
 
     # asyncio.Protocol
 
@@ -122,7 +123,7 @@ class ServerConnection(Responder):
             if not self._protocols.speaks_http2:
                 self.abort()
                 return
-            # Not before, because a client of another protocol needs an answer in that.
+            # Send SETTINGS only after the preface, because other clients need a response in their own protocol.
             self._write(opening_frames({Setting.MAX_CONCURRENT_STREAMS: MAX_STREAMS}))
             data = data[len(expected) :]
         super().data_received(data)
@@ -155,14 +156,14 @@ class ServerConnection(Responder):
         return None if self._other is None else self._other.eof_received()
 
     def pause_writing(self) -> None:
-        """Count the unread bytes."""
+        """Pause sending, and count the buffered output as held bytes."""
         super().pause_writing()
         self._own_bytes.add_unread(self._transport.get_write_buffer_size())
         if self._other is not None:
             self._other.pause_writing()
 
     def resume_writing(self) -> None:
-        """Release the unread bytes."""
+        """Release the held output, and resume sending."""
         self._own_bytes.clear_unread()
         super().resume_writing()
         if self._other is not None:
@@ -179,7 +180,7 @@ class ServerConnection(Responder):
         self._other = self._protocols.open_other(self._transport, self.peer, self.certificate)
         self._other.data_received(said)
 
-    # Bytes that are held for the client
+    # Memory accounting
 
     def _write_control(self, data: bytes) -> None:
         if self._is_paused:
@@ -188,23 +189,23 @@ class ServerConnection(Responder):
 
     @property
     def owner(self) -> "ServerConnection":
-        """The connection that the held bytes count for: this one."""
+        """The connection that the held bytes are charged to, which is this connection."""
         return self
 
     def let_go(self) -> None:
-        """Drop the client, because others need the memory."""
+        """Disconnect the client to free memory."""
         if self._is_paused:
             self.abort()  # The client would not read the reason.
         else:
             self.fail(ErrorCode.ENHANCE_YOUR_CALM, "this node's client buffers are full")
 
-    # The end
+    # Shutdown
 
     def drain(self) -> None:
-        """Ask the client to make new requests on another connection. Serve those in transit.
+        """Ask the client to send new requests on another connection. In-flight requests are served.
 
-        The first GOAWAY names the highest possible stream. When the client has got it, it opens no more streams, and
-        `leave` names the last one. So no request is lost between the two ends.
+        The first GOAWAY carries the maximum stream id and stops the client from opening streams. `leave` then sends a
+        second GOAWAY with the actual last stream id, so no in-flight request is lost.
         """
         if self.heard is not None:
             return
@@ -231,14 +232,14 @@ class ServerConnection(Responder):
             self.heard.set_result(None)
 
     def leave(self) -> None:
-        """Take no more requests, and end the connection when the last one is answered."""
+        """Stop accepting requests, and close the connection after the last response."""
         self._note_heard()
         if self._other is not None:
             self._other.leave()
         elif not self._is_closing and not self._is_leaving:
             self._is_leaving = True
             if self._missing_preface:
-                self.close()  # The client has not got our settings, which come before everything else.
+                self.close()  # No GOAWAY, because SETTINGS must be sent first.
                 return
             self._write(frames.goaway_frame(self._last_taken_id, ErrorCode.NO_ERROR))
             self._end_if_idle()
@@ -248,15 +249,15 @@ class ServerConnection(Responder):
             self.close()
 
     def sweep(self, now: float) -> None:
-        """Drop a client that has stopped in the middle of a request. Called every few seconds."""
+        """Check for a stalled connection and stalled requests. Called every few seconds."""
         if self._other is not None:
             self._other.sweep(now)
             return
         if (self._is_closing and self._is_swept) or (not self._has_settings and now > self._opening_ends):
-            # The client does not read the message that the connection ends.
+            # The client is not reading the final frames, or did not send its SETTINGS in time.
             self.abort()
         self._is_swept = self._is_closing
-        # Requests whose bodies wait for a turn wait for this node, and not for their client.
+        # While input is deferred, incomplete requests are waiting for this node and not for the client.
         if not self._rest and (self._is_active or self._endpoint.is_crowded):
             self._sweep_streams(is_crowded=self._endpoint.is_crowded)
 
@@ -271,7 +272,7 @@ class ServerConnection(Responder):
             self._is_active |= not stream.is_opened
 
     def is_idle_again(self) -> bool:
-        """Return whether no request came since the last call, and none is in progress."""
+        """Return whether no request has arrived since the last call and none is in progress."""
         if self._other is not None:
             return self._other.is_idle_again()
         before, self._swept_id = self._swept_id, self._last_id
@@ -279,13 +280,13 @@ class ServerConnection(Responder):
 
     def _forget(self, stream: Stream) -> None:
         if stream.id in self.streams:
-            # All streams here are our own, which a cast would have to be called to say.
+            # Every stream here is a `ServerStream`, but `cast` would cost a function call.
             self._endpoint.requests[stream.known.route.is_reserved] -= 1  # type: ignore[attr-defined]
         if stream.is_holding:
             self.held.drop(cast(ServerStream, stream))
         super()._forget(stream)
         if self._is_leaving:
-            # Behind the last frames of this stream.
+            # Defer the close until this stream's last frames have been written.
             self.loop.call_soon(self._end_if_idle)
 
     def _end_streams(self, ending: StreamEnded) -> None:
@@ -297,7 +298,7 @@ class ServerConnection(Responder):
     def _last_stream_id(self) -> int:
         return self._last_taken_id
 
-    # Streams that are over
+    # Closed streams
 
     def _is_known(self, stream_id: int) -> bool:
         return 0 < stream_id <= self._last_id and stream_id % 2 == 1 and not self._was_skipped(stream_id)
@@ -306,7 +307,7 @@ class ServerConnection(Responder):
         return any(stream_id in gap for gap in self._skipped)
 
     def _may_get_frames(self, stream_id: int) -> bool:
-        """Return whether frames for a finished stream may still be in transit."""
+        """Return whether frames for a closed stream may still be in flight."""
         return stream_id in self._given_up or stream_id > self._last_taken_id
 
     def _on_data_of_closed(self, stream_id: int) -> None:
@@ -347,7 +348,7 @@ class ServerConnection(Responder):
             self._skipped.append(range(self._last_id + 2, stream_id, 2))
         self._last_id = stream_id
         if self._is_leaving:
-            return  # The client knows that the request was not processed.
+            return  # The GOAWAY shows the client that this request was not processed.
         self._last_taken_id = stream_id
         if known is None:
             assert headers is not None
@@ -394,7 +395,7 @@ class ServerConnection(Responder):
             raise StreamFault(ErrorCode.STREAM_CLOSED, "headers after the end of the stream")
         if not is_end:
             raise StreamFault(ErrorCode.PROTOCOL_ERROR, "headers in the middle of a stream")
-        # Headers that are known by their bytes are a request's.
+        # A cached block contains request headers, so it is invalid as trailers.
         check_trailers([(b":path", b"")] if headers is None else [(field.name, field.value) for field in headers])
         self._on_data(stream, b"", is_end=True)
 
@@ -411,7 +412,7 @@ class ServerConnection(Responder):
         if is_end:
             self.finish_remote(stream)
         if is_end and not stream.is_opened and not stream.has_received:
-            # The usual case.
+            # Fast path: the whole body is in one frame.
             assert route.whole is not None
             if route.whole(stream, data):
                 stream.is_opened = True
@@ -422,8 +423,8 @@ class ServerConnection(Responder):
                 stream.open()
             return
         stream.feed(data)
-        # A stream that had to be dropped for these data was refused, and must not be served.
-        # Bodies that wait for their ends must leave window for those ends.
+        # `feed` may have evicted the stream, which then must not be served. Dispatch early if the window runs low, so
+        # that partial bodies can't block their own remaining data.
         is_crowded = self._receive_window < self.window_bytes // 2
         is_due = stream.ending is None and (is_end or is_crowded or stream.body_bytes > WHOLE_BYTES)
         if is_due and not stream.is_opened and not (is_end and stream.collect()):
@@ -432,7 +433,7 @@ class ServerConnection(Responder):
     # Responses
 
     def finish_local(self, stream: Stream) -> None:
-        """Note that the response is sent, and tell the client to send no more of the request."""
+        """Mark the response as complete, and reset the stream if the client is still sending."""
         if not stream.is_remote_done:
             self._write_control(frames.rst_stream_frame(stream.id, ErrorCode.NO_ERROR))
             self._note_given_up(stream.id)

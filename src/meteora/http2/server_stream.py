@@ -1,7 +1,7 @@
-"""One request at the server: its route, its response, and its held bytes.
+"""A server-side request: routing, response and memory accounting.
 
-Every byte that only the client can free is counted: an unread body, an incomplete message, an unread response.
-`meteora.http2.bounds` selects the requests to drop at the limit.
+Every byte that only the client can free is counted: unread bodies, incomplete messages and unread responses.
+`meteora.http2.bounds` selects the requests to evict at the limit.
 """
 
 import struct
@@ -17,26 +17,27 @@ from meteora.tls import PeerCertificate
 
 
 class Route(NamedTuple):
-    """The route of a request, by its headers."""
+    """The request handlers selected by a request's headers."""
 
     opened: Callable[["ServerStream"], None]
-    """Takes the stream of a request, whose body may be incomplete."""
+    """Handler that receives the request's stream. The body may be incomplete."""
     whole: Callable[["ServerStream", bytes], bool] | None = None
-    """Takes the stream and the whole body, if the body is short and arrives soon. Returns False, without any effect, to
-    let `opened` take the request."""
+    """Fast-path handler that receives the stream and the complete body, if the body is small and arrives promptly. It
+    may return False, without side effects, to fall back to `opened`.
+    """
     refuse: Callable[["ServerStream", str], None] | None = None
-    """Rejects a request beyond a limit, with the reason. Without it, the stream is reset."""
+    """Handler that rejects a request with a reason when a limit is exceeded. If None, the stream is reset."""
     is_reserved: bool = False
-    """Whether the request has a limit of its own, so that it is served although there are too many others."""
+    """Whether the request counts toward a separate limit, so that it is still served under overload."""
 
 
 _CONTINUE: Final = encode_headers([(b":status", b"100")])
 
 
 def inviting(route: Route) -> Route:
-    """Return the route for a client that sends no body before the server asks for it (RFC 9110, section 10.1.1).
+    """Wrap a route to handle `Expect: 100-continue` (RFC 9110, section 10.1.1).
 
-    The server does not ask if it answers the request at once.
+    The 100 response is omitted if the route responds immediately.
     """
 
     def opened(stream: "ServerStream") -> None:
@@ -53,7 +54,7 @@ _HEADS: Final[dict[int, bytes]] = {}
 
 
 def _head(size: int, kind: int, flags: int) -> bytes:
-    """Return the head of a frame without its stream's id."""
+    """Return a frame header without the stream id."""
     key = (size * 256 + kind) * 256 + flags
     head = _HEADS.get(key)
     if head is None:
@@ -64,7 +65,7 @@ def _head(size: int, kind: int, flags: int) -> bytes:
 
 
 class Known:
-    """The meaning of a block of headers. Requests with the same block share it."""
+    """A parsed header block and its route, shared by requests with the same block."""
 
     __slots__ = ("_all", "content_length", "fields", "route")
 
@@ -75,27 +76,27 @@ class Known:
         self.content_length = content_length
         self._all = headers
         self.fields = fields
-        """The last value of each header that does not select the route."""
+        """The last value of each non-routing header."""
 
     @property
     def headers(self) -> Headers:
-        """All headers, in their order."""
+        """All headers, in order."""
         return [(field.name, field.value) for field in self._all]
 
 
 class Taken(NamedTuple):
-    """Bytes that a client's system has acknowledged on its connection."""
+    """Counts of the bytes that the client's TCP stack has acknowledged on a connection."""
 
     before: int = 0
-    """The number at the check before the last one."""
+    """The count at the previous sweep."""
     now: int = 0
     at_last: int = 0
-    """The number when the client has got all written bytes."""
+    """The count that will be reached once all written bytes are acknowledged."""
 
     def goes_on_before(self, position: int) -> bool:
-        """Return whether the client read more since the last check, and had not reached `position` then.
+        """Return whether the client was short of `position` at the previous sweep and has progressed since.
 
-        A slow link may need longer than the time between two checks for the bytes that are already written.
+        On a slow link, delivering the bytes already written can take longer than a sweep interval.
         """
         return self.before < min(self.now, position)
 
@@ -108,7 +109,7 @@ class Responder(Connection):
         self.peer: tuple[str, int] | None = None
         """Host and port of the client."""
         self.certificate: PeerCertificate | None = None
-        """The client's certificate, verified; None without TLS, or if the client has shown none."""
+        """The verified client certificate, or None without TLS or if the client presented none."""
         self.held = held
 
     def respond(self, stream: Stream, response: bytes) -> None:
@@ -118,12 +119,12 @@ class Responder(Connection):
         if self.streams:
             self._flush_soon()
         else:
-            # No other response can join this one.
+            # There is no other response to batch with this one.
             self.flush()
 
 
 class ServerStream(Stream):
-    """One request, and its response."""
+    """A server-side request and its response."""
 
     __slots__ = (
         "_has_begun",
@@ -145,15 +146,15 @@ class ServerStream(Stream):
         self.is_opened = False
         """Whether the request was passed to its route."""
         self.sink: Callable[[bytes], None] | None = None
-        """Takes data as they arrive, which then count as read. Set it only when no data wait."""
+        """Callback that consumes data as it arrives. Set it only when no data is buffered."""
         self.body_bytes = 0
-        """Bytes of the body so far."""
+        """Body bytes received so far."""
         self._swept: tuple[int, int] | None = None
-        """Bytes received, and bytes still to be sent, at the last check; None before the first."""
+        """Received and queued byte counts at the last sweep, or None before the first sweep."""
         self._sent_until = 0
-        """Position on the connection where the sent part of this response ends, at most."""
+        """Upper bound on the connection offset at which the sent part of this response ends."""
         self._has_begun = False
-        """Whether work on the request, or its answer, has begun."""
+        """Whether request processing or the response has started."""
         self._kept_bytes = self._queued_bytes = 0
         """Held bytes of incomplete messages, and of queued data."""
 
@@ -164,7 +165,7 @@ class ServerStream(Stream):
 
     @property
     def certificate(self) -> PeerCertificate | None:
-        """The client's certificate, verified; None if it has shown none."""
+        """The verified client certificate, or None if the client presented none."""
         return self.server_connection.certificate
 
     def respond(self, headers: bytes, body: bytes, trailers: bytes) -> None:
@@ -179,7 +180,7 @@ class ServerStream(Stream):
             and not self.is_local_done
         ):
             connection.send_window -= size
-            # A frame's head ends with the stream's id, so the first part of each is nearly always the same.
+            # The stream id comes last in a frame header, so the preceding bytes can be cached.
             stream_id = _STREAM_ID.pack(self.id)
             first, last = _head(len(headers), HEADERS, END_HEADERS), _head(len(trailers), HEADERS, _LAST_FLAGS)
             pieces = [first, stream_id, headers, _head(size, DATA, 0), stream_id, body, last, stream_id, trailers]
@@ -189,10 +190,10 @@ class ServerStream(Stream):
             self.send(body)
             self.send_headers(trailers, is_end=True)
 
-    # Bytes that are held for the client
+    # Memory accounting
 
     def feed(self, data: bytes) -> None:
-        """Pass received data to the sink. Without one, keep them, and hold their bytes."""
+        """Pass received data to the sink. If there is no sink, buffer the data and count it as held."""
         sink = self.sink
         if sink is not None:
             self.return_window(len(data))
@@ -205,20 +206,20 @@ class ServerStream(Stream):
         super().feed(data)
 
     def take(self) -> bytes:
-        """Return received data, and release their bytes."""
+        """Return the next received chunk and release its held bytes."""
         data = super().take()
         self._release(len(data))
         return data
 
     def keep(self, count: int) -> None:
-        """Note that `count` of the read bytes belong to an incomplete message; 0 when it is complete."""
+        """Hold `count` consumed bytes for an incomplete message. Pass 0 when the message is complete."""
         more, self._kept_bytes = count - self._kept_bytes, count
         if more > 0:
             self._hold(more)
         else:
             self._release(-more)
         if not count:
-            # A client that sends message after message has not kept the node waiting since the first.
+            # Restart the stall timer: a client that keeps completing messages is not stalled.
             self.server_connection.held.renew(self)
 
     def send_headers(self, block: bytes, *, is_end: bool = False) -> None:
@@ -227,9 +228,9 @@ class ServerStream(Stream):
         super().send_headers(block, is_end=is_end)
 
     def send(self, data: bytes, *, is_end: bool = False) -> None:
-        """Send data, and hold the bytes of queued ones."""
+        """Send data, and count it as held if it has to be queued."""
         super().send(data, is_end=is_end)
-        # Data that were sent at once are not held.
+        # Data that was sent immediately is not held.
         if data and self.queue:
             self._queued_bytes += len(data)
             self._hold(len(data))
@@ -252,11 +253,11 @@ class ServerStream(Stream):
 
     @property
     def owner(self) -> Responder:
-        """The connection that the held bytes count for."""
+        """The connection that the held bytes are charged to."""
         return self.server_connection
 
     def begin(self) -> None:
-        """Note that work on the request begins, so that it can't be rejected as if it had no effect."""
+        """Mark the request as started, so that it can no longer be rejected as having had no effect."""
         self._has_begun = True
 
     def let_go(
@@ -264,10 +265,10 @@ class ServerStream(Stream):
         reason: str = "this node's client buffers are full: try again later",
         code: ErrorCode = ErrorCode.ENHANCE_YOUR_CALM,
     ) -> None:
-        """Drop the request at once to free memory, whether or not the client reads the reason."""
+        """Drop the request immediately to free memory, whether or not the client reads the reason."""
         refuse = self.known.route.refuse
         if self._has_begun:
-            # gRPC's clients take the other codes for a refusal, and the request may have had its effect.
+            # gRPC clients treat the other codes as a rejection, but the request may have taken effect.
             code = ErrorCode.INTERNAL_ERROR
         elif refuse is not None:
             refuse(self, reason)
@@ -276,10 +277,10 @@ class ServerStream(Stream):
         else:
             self.reset(code, reason)
 
-    # Passing the request to its route
+    # Dispatch
 
     def invite(self) -> None:
-        """Ask the client for the body, unless the request is answered, or complete."""
+        """Send 100 Continue, unless handling has started, the body is complete, or the stream has ended."""
         if not (self._has_begun or self.is_remote_done or self.ending):
             self.connection.write_headers(self.id, _CONTINUE, is_end=False)
 
@@ -306,10 +307,10 @@ class ServerStream(Stream):
         self.reset(ErrorCode.INTERNAL_ERROR, "the response can't be finished")
 
     def sweep(self, taken: Taken, *, is_crowded: bool) -> bool:
-        """Check, every few seconds, whether the client makes progress. Return whether the request was dropped.
+        """Check whether the client is making progress. Return whether the request was dropped.
 
-        A request is dropped if other clients were rejected, and its own client has neither sent nor read data since the
-        last check. If the body is incomplete at the second check, the request is passed to its route as it is.
+        Under overload, a request that is waiting for its client is dropped if the client has neither sent nor read data
+        since the last sweep. If the body is still incomplete at the second sweep, the request is dispatched anyway.
         """
         before = self._swept
         received = self.body_bytes + self.server_connection.partial_frame.bytes_of(self.id)
@@ -325,9 +326,9 @@ class ServerStream(Stream):
 
     @property
     def _is_waiting(self) -> bool:
-        """Whether the request waits for its client, and not for its handler."""
+        """Whether the request is waiting for its client rather than its handler."""
         if self.queue or self._kept_bytes:
             return True
-        # A client that has got a response on a stream may send nothing for long, because it waits for more.
+        # A client of a streaming response may stay silent for a long time while it waits for more.
         is_answering = self._has_begun and not self.is_local_done
         return not (self.is_remote_done or is_answering or (self.is_opened and self.has_received))

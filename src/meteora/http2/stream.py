@@ -1,7 +1,7 @@
-"""One stream: a request and its response, at either end.
+"""An HTTP/2 stream: one request and its response, on the client or the server.
 
-Sent data leave as far as flow control allows, and wait here otherwise: a sender of much data awaits `drained`. Received
-data wait here until they are read, up to a window of them; reading lets the peer send more.
+Outgoing data is sent as flow control allows and is otherwise queued here, so bulk senders should await `drained`.
+Incoming data is buffered here, up to the window size. Reading it lets the peer send more.
 """
 
 import asyncio
@@ -12,18 +12,18 @@ from typing import Final
 from meteora.http2.frames import ErrorCode
 
 STREAM_WINDOW_BYTES: Final = 4 << 20
-"""Unread bytes that a peer may have sent on one stream: enough for large values over long links."""
+"""Per-stream receive window, in bytes. It is sized for large values on high-latency links."""
 
 _RETURN_BYTES: Final = STREAM_WINDOW_BYTES // 4
-"""The window is enlarged in steps of this size. One frame for each read would double the number of frames."""
+"""Minimum increment of a WINDOW_UPDATE. One update per read would double the number of frames."""
 
 
 SHORT_BYTES: Final = 4 << 10
-"""Pieces are joined up to this length. Each has an overhead of some 40 bytes, which can exceed its content."""
+"""Size in bytes below which chunks are coalesced. A chunk has about 40 bytes of overhead, which can exceed its data."""
 
 
 def add_piece(pieces: "deque[bytes | bytearray]", data: bytes) -> None:
-    """Append received data, with few pieces and little copying."""
+    """Append received data, coalescing small chunks without copying large ones."""
     if not pieces or len(pieces[-1]) >= SHORT_BYTES:
         pieces.append(data)
         return
@@ -34,7 +34,7 @@ def add_piece(pieces: "deque[bytes | bytearray]", data: bytes) -> None:
 
 
 class StreamEnded(Exception):
-    """The peer, this end, or the connection has ended the stream early, for the given reason."""
+    """The stream was terminated early by the peer, by this side, or by a connection failure."""
 
     def __init__(self, reason: str, code: int) -> None:
         super().__init__(reason)
@@ -43,18 +43,18 @@ class StreamEnded(Exception):
 
 
 class StreamReset(StreamEnded):
-    """One end has reset this stream; the connection continues."""
+    """The stream was reset by either side. The connection stays open."""
 
 
 class StreamOwner(asyncio.Protocol):
-    """The part of a connection that its streams use. A base class, because compiled calls of a `Protocol` are slow."""
+    """The connection interface used by streams. It is a base class because compiled `Protocol` calls are slow."""
 
     loop: asyncio.AbstractEventLoop
     max_send_bytes: int
-    """The longest payload that the peer accepts."""
+    """Maximum payload bytes per outgoing frame."""
 
     def write_headers(self, stream_id: int, block: bytes, *, is_end: bool) -> None:
-        """Write a block of headers."""
+        """Write a header block."""
         raise NotImplementedError
 
     def pump(self, stream: "Stream") -> None:
@@ -62,7 +62,7 @@ class StreamOwner(asyncio.Protocol):
         raise NotImplementedError
 
     def try_send(self, stream: "Stream", data: bytes) -> bool:
-        """Write one frame of data to the socket, if it has to wait for nothing. Return whether it was written."""
+        """Write one DATA frame to the socket if that is possible immediately. Return whether it was written."""
         raise NotImplementedError
 
     def flush(self) -> None:
@@ -70,11 +70,11 @@ class StreamOwner(asyncio.Protocol):
         raise NotImplementedError
 
     def finish_local(self, stream: "Stream") -> None:
-        """Note that this end sends no more on the stream."""
+        """Mark the local side of the stream as closed."""
         raise NotImplementedError
 
     def reset(self, stream: "Stream", code: ErrorCode, reason: str) -> None:
-        """End a stream, and tell the peer."""
+        """End a stream and send RST_STREAM."""
         raise NotImplementedError
 
     def return_window(self, count: int) -> None:
@@ -82,7 +82,7 @@ class StreamOwner(asyncio.Protocol):
         raise NotImplementedError
 
     def grant(self, stream_id: int, count: int) -> None:
-        """Tell the peer that it may send `count` more bytes."""
+        """Send a WINDOW_UPDATE for `count` bytes."""
         raise NotImplementedError
 
 
@@ -118,24 +118,24 @@ class Stream:
         self.send_window = send_window
         self.receive_window = STREAM_WINDOW_BYTES
         self.is_local_done = self.is_remote_done = False
-        """Whether this end, or the peer, has sent its last data."""
+        """Whether the local side and the remote side, respectively, have finished sending."""
         self.has_sent = False
-        """Whether `send` has got data."""
+        """Whether `send` has been called on the open stream."""
         self.is_holding = False
-        """Whether bytes may be held for it: see `meteora.http2.bounds`."""
+        """Whether the stream may have held bytes. See `meteora.http2.bounds`."""
         self.ending: StreamEnded | None = None
         """Set if the stream ended early."""
         self.on_ended: Callable[[], object] | None = None
         """Called when the stream ends early."""
         self.on_received: Callable[[], object] | None = None
-        """Called when there are data to read, or no more will arrive."""
+        """Called when data is available or no more will arrive."""
         self.queue: deque[bytes | memoryview] | None = None
-        """Data that wait to be sent; None if none ever had to wait."""
+        """Data waiting to be sent, or None before the first `send`."""
         self.queued_trailers: bytes | None = None
         self.queue_ends = False
-        """Whether the stream ends with the queue."""
+        """Whether the local side closes after the queued data."""
         self.on_drained: Callable[[], object] | None = None
-        """Called once, when the queue is sent."""
+        """Called once, when the queue has drained."""
         self._drained: asyncio.Future[None] | None = None
         self._received: deque[bytes | bytearray] | None = None
         self._reader: asyncio.Future[None] | None = None
@@ -157,7 +157,7 @@ class Stream:
             self.connection.finish_local(self)
 
     def send(self, data: bytes, *, is_end: bool = False) -> None:
-        """Send data, or queue the part that the peer can't take. Do nothing if the stream has ended."""
+        """Send data, queuing any part that can't be sent now. Do nothing if the stream has ended."""
         if self.ending is not None or self.is_local_done:
             return
         self.has_sent = True
@@ -169,18 +169,18 @@ class Stream:
         self.connection.pump(self)
 
     def send_now(self, data: bytes) -> None:
-        """As `send`, and write to the socket without waiting for the end of the iteration."""
+        """Send data like `send`, and flush it to the socket immediately."""
         if self.queue or self.ending is not None or self.is_local_done or not self.connection.try_send(self, data):
             self.send(data)
             self.connection.flush()
 
     @property
     def queued_bytes(self) -> int:
-        """Return the length of the data that wait to be sent."""
+        """The number of bytes waiting to be sent."""
         return sum(map(len, self.queue or ()))
 
     async def drained(self) -> None:
-        """Return when the queue is sent. Raise `StreamEnded`."""
+        """Wait until the queue has drained. Raise `StreamEnded` if the stream ends early."""
         while self.queue and self.ending is None:
             # An earlier waiter may have been cancelled, and its future with it.
             if self._drained is None or self._drained.done():
@@ -190,7 +190,7 @@ class Stream:
             raise StreamEnded(str(self.ending), self.ending.code)
 
     def note_drained(self) -> None:
-        """Note that the queue is sent."""
+        """Notify the waiter and `on_drained` that the queue has drained."""
         waiter, self._drained = self._drained, None
         if waiter is not None and not waiter.done():
             waiter.set_result(None)
@@ -207,14 +207,14 @@ class Stream:
 
     @property
     def has_received(self) -> bool:
-        """Return whether there are data to read."""
+        """Whether data is available to read."""
         return bool(self._received)
 
     def feed(self, data: bytes) -> None:
-        """Take received data."""
+        """Buffer received data and wake the reader."""
         if data:
             if self._is_returned:
-                # These data ended the stream, so they no longer count for the connection's window.
+                # This data closed the stream, so it no longer counts against the connection window.
                 self.connection.return_window(len(data))
             if self._received is None:
                 self._received = deque()
@@ -222,7 +222,7 @@ class Stream:
         self.wake_reader()
 
     def wake_reader(self) -> None:
-        """Wake the reader, because there are data to read, or no more will arrive."""
+        """Wake the reader, because data is available or no more will arrive."""
         reader, self._reader = self._reader, None
         if reader is not None and not reader.done():
             reader.set_result(None)
@@ -230,7 +230,7 @@ class Stream:
             self.on_received()
 
     async def read(self) -> bytes | None:
-        """Return the next data; None when the peer has sent all. Raise `StreamEnded`."""
+        """Return the next chunk, or None at the end of the data. Raise `StreamEnded` if the stream ends early."""
         while not self._received:
             if self.is_remote_done:
                 return None
@@ -241,7 +241,7 @@ class Stream:
         return self.take()
 
     def take(self) -> bytes:
-        """Remove and return the next data."""
+        """Remove and return the next buffered chunk."""
         assert self._received
         data = bytes(self._received.popleft())
         if not self._is_returned:
@@ -249,7 +249,7 @@ class Stream:
         return data
 
     def return_window(self, count: int) -> None:
-        """Note that `count` bytes were read, so that the peer may send as many more."""
+        """Return `count` consumed bytes to the stream and connection receive windows."""
         self.connection.return_window(count)
         if not self.is_remote_done:
             self._unreturned_bytes += count
@@ -259,12 +259,12 @@ class Stream:
                 self._unreturned_bytes = 0
 
     def return_all(self) -> None:
-        """Note that the stream is over, so that its unread data no longer count for the connection's window."""
+        """Return a closed stream's unread bytes to the connection window."""
         if self._received and not self._is_returned:
             self.connection.return_window(sum(map(len, self._received)))
         self._is_returned = True
 
-    # The end
+    # Termination
 
     def end(self, ending: StreamEnded) -> None:
         """End the stream early."""

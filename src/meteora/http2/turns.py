@@ -1,7 +1,8 @@
-"""Turns for connections that have sent more than the node processes at once.
+"""Time slices (turns) for connections that send more than the node processes at once.
 
-The first turn of a read begins at once, so a quiet client waits for no other. Each iteration of the event loop gives
-one more turn. So a flood waits in its own socket, and an iteration stays short however many requests wait there.
+The first slice of each read runs immediately, so a light client does not queue behind busy clients. Each event loop
+iteration runs one deferred slice. Excess load therefore stays in the sender's socket, and iterations stay short
+regardless of the backlog.
 """
 
 import asyncio
@@ -10,21 +11,22 @@ from collections.abc import Callable
 from typing import Final
 
 TURN_FRAMES: Final = 256
-"""Frames in one turn: a unary call has two, so a turn takes some 3 ms. With half as many, fewer writes share an
-entry, and a burst of puts takes a fifth more CPU."""
+"""Frames per time slice. A unary call has two frames, so a slice takes about 3 ms. With half as many, fewer writes are
+batched per log entry, and a burst of puts uses 20% more CPU.
+"""
 
 TURN_BYTES: Final = 128 << 10
-"""Bytes after which a turn ends. The event loop would otherwise read up to 8 MB from one socket."""
+"""Bytes after which a time slice ends. The event loop would otherwise read up to 8 MB from one socket."""
 
 
 class Turns:
-    """The connections of one endpoint that wait for a turn."""
+    """An endpoint's queue of connections waiting for a time slice."""
 
     def __init__(self) -> None:
         self._waiting: deque[Callable[[], None]] = deque()
 
     def add(self, take_turn: Callable[[], None]) -> None:
-        """Call a function once, in an iteration of its own, after all that wait."""
+        """Queue a callback. Callbacks run in order, one per event loop iteration."""
         if not self._waiting:
             asyncio.get_running_loop().call_soon(self._give)
         self._waiting.append(take_turn)

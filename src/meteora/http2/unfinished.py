@@ -1,6 +1,6 @@
-"""Incomplete frames, and headers in several frames.
+"""Buffers for partial frames and for header blocks that span several frames.
 
-A server counts these bytes in `OwnBytes`, except those of short frames; a client does not.
+A server counts these bytes in `OwnBytes`, except for small frames. A client does not count them.
 """
 
 from collections import deque
@@ -12,22 +12,22 @@ from meteora.http2.headers import MAX_HEADERS_BYTES
 from meteora.http2.stream import add_piece
 
 LONG_FRAME_BYTES: Final = 16 << 10
-"""Shorter frames may be incomplete on every connection without being counted."""
+"""Frame size in bytes above which a partial frame counts as held bytes."""
 
 
 class PartialFrame:
-    """The beginning of a frame, if there is one."""
+    """A buffer for a partially received frame."""
 
     __slots__ = ("_own", "_size_bytes", "_wanted_bytes", "pieces")
 
     def __init__(self, own: OwnBytes | None) -> None:
         self._own = own
         self.pieces: deque[bytes | bytearray] = deque()
-        """Empty between two frames."""
+        """The chunks received so far. Empty between frames."""
         self._size_bytes = self._wanted_bytes = 0
 
     def begin(self, data: bytes) -> None:
-        """Keep the beginning of a frame."""
+        """Buffer the start of a frame."""
         self.pieces.append(data)
         self._size_bytes = len(data)
         self._wanted_bytes = HEAD_BYTES
@@ -37,7 +37,7 @@ class PartialFrame:
                 self._own.note_frame(self._wanted_bytes)
 
     def complete(self, data: bytes) -> bytes:
-        """Add the next data. Return the complete frame with all data behind it, or nothing while it is incomplete."""
+        """Append data. Return all buffered data once the frame or its header is complete, else empty bytes."""
         add_piece(self.pieces, data)
         self._size_bytes += len(data)
         if self._size_bytes < self._wanted_bytes:
@@ -49,14 +49,14 @@ class PartialFrame:
         return whole
 
     def bytes_of(self, stream_id: int) -> int:
-        """Return the number of bytes of an incomplete frame of that stream."""
+        """Return the buffered size of the partial frame if it belongs to `stream_id`, otherwise 0."""
         if not self.pieces or len(self.pieces[0]) < HEAD_BYTES or HEAD.unpack_from(self.pieces[0])[-1] != stream_id:
             return 0
         return self._size_bytes
 
 
 class PartialHeaders:
-    """The start of a block of headers, which continues in CONTINUATION frames."""
+    """A partial header block that continues in CONTINUATION frames."""
 
     __slots__ = ("_own", "_parts", "flags", "size_bytes", "stream_id")
 
@@ -71,8 +71,8 @@ class PartialHeaders:
             own.note_block(HEAD_BYTES + len(part))
 
     def add(self, part: bytes) -> None:
-        """Add the next part. Raise `ConnectionFault` if the headers are too long."""
-        # Each frame counts, so that empty ones can't go on forever.
+        """Append a fragment. Raise `ConnectionFault` if the header block is too large."""
+        # Count the frame header too, so that the number of empty frames is bounded.
         self.size_bytes += HEAD_BYTES + len(part)
         if self.size_bytes > MAX_HEADERS_BYTES:
             raise ConnectionFault(ErrorCode.ENHANCE_YOUR_CALM, f"headers exceed {MAX_HEADERS_BYTES} bytes")

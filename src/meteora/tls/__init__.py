@@ -1,11 +1,11 @@
-"""TLS: certificates that the node reloads when they change, and a layer between a socket and a protocol.
+"""TLS: automatically reloaded certificates, and a layer between a socket and a protocol.
 
-`certificates` loads and checks the files of one port and makes contexts of them (`contexts`); `self_signed` makes
-certificates for a first try. `layer` is one connection. `incoming` and `outgoing` decide which peers this end accepts.
-`hosts` compares a certificate with a host. `failure` says why a connection failed, and `counters` counts the
-failures.
+`certificates` loads and validates a port's files, and `contexts` builds SSL contexts from them. `self_signed` generates
+certificates for trying Meteora out. `layer` handles one connection. `incoming` and `outgoing` decide which peers to
+accept. `hosts` matches a certificate against a host. `failure` explains connection failures, and `counters` counts
+them.
 
-Rule: no key, and nothing that is made of a key, is ever part of a message, a log line or a `repr`.
+Rule: keys and key-derived material never appear in a message, a log line or a `repr`.
 """
 
 from meteora.tls.certificates import Certificates, TlsFiles

@@ -1,10 +1,10 @@
-"""The certificates of one port: loaded and checked at the start, and loaded again when their files change.
+"""A port's certificates, which are validated at startup and reloaded when their files change.
 
 Invariants:
 
-- The certificates in use are consistent: certificate, key and CA were read together and fit one another. If a new set
-  is not, or is still being written, the old one stays in use.
-- A change never touches an open connection; each new connection uses the current certificates.
+- The active certificate, key and CA were read together and are consistent. If a new set is inconsistent or still being
+  written, the old set stays active.
+- A reload never affects open connections. Each new connection uses the current certificates.
 """
 
 import asyncio
@@ -27,13 +27,13 @@ if TYPE_CHECKING:
     from cryptography import x509
 
 POLL_SECONDS: Final = 1.0
-"""Seconds between checks of the files. The node loads a change when two checks in a row find the same files."""
+"""Seconds between file checks. A change is loaded once two consecutive checks find the same files."""
 
 EXPIRY_WARNING: Final = timedelta(days=30)
-"""Time before its end at which the log warns of a certificate."""
+"""How long before a certificate expires the node starts logging warnings."""
 
 EXPIRY_CHECKS: Final = timedelta(days=1)
-"""Time between checks for certificates that expire."""
+"""Interval between certificate expiry checks."""
 
 RENEWAL_LOG_SECONDS: Final = 3600.0
 """Seconds between two log lines about a certificate that can't be renewed."""
@@ -44,27 +44,27 @@ _log = get_logger("tls")
 
 
 class TlsFiles(NamedTuple):
-    """The files with the certificates of a port, and the options that named them."""
+    """A port's certificate files, and the prefix of the options that configured them."""
 
     cert: Path
     """The chain: the port's certificate first, then the intermediate certificates up to the CA, if there are any."""
     key: Path
     ca: Path | None
-    """The CA that must have signed the other end's certificate; None if the other end need not show one."""
+    """The CA that must have signed the remote certificate, or None if no certificate is required."""
     prefix: str
-    """Prefix of the options' names: `--` or `--peer-`."""
+    """Option name prefix: `--` or `--peer-`."""
     renew: Callable[[], object] | None = None
-    """Replaces the files if they end soon; None if the node has not made them itself. Blocks."""
+    """Blocking function that replaces a certificate that expires soon. None unless the node generated the files."""
 
     @property
     def all(self) -> tuple[Path, ...]:
-        """Return all files that are set."""
+        """The paths of all configured files."""
         return (self.cert, self.key) if self.ca is None else (self.cert, self.key, self.ca)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Loaded:
-    """Certificates that were read at one time."""
+    """A set of certificates that were loaded together, with their SSL contexts."""
 
     server: ssl.SSLContext = field(repr=False)
     client: ssl.SSLContext = field(repr=False)
@@ -74,13 +74,13 @@ class Loaded:
     starts_at: datetime
     expires_at: datetime
     ca_expires_at: datetime | None
-    """The end of the CA that has signed the chain; None if it is not among the trusted ones."""
+    """Expiry time of the CA that signed the chain, or None if it is not among the trusted CAs."""
     why_not_for_grpc: str | None
     """Why many gRPC clients can't verify the certificate; None if they can."""
 
 
 class Certificates:
-    """The certificates in use at one port; `keep_current` follows the files."""
+    """A port's active certificates. `keep_current` reloads them when the files change."""
 
     def __init__(
         self,
@@ -91,11 +91,10 @@ class Certificates:
         serves_clients: bool = False,
         restrictions: Restrictions | None = None,
     ) -> None:
-        """Load the files; blocks. Raise `ConfigurationError`, which names the option and the file.
+        """Load the files (blocking). On failure, raise a `ConfigurationError` that names the option and file.
 
-        `alpn`: protocols that the port speaks, the best first. `checks_address`: whether a server that this node
-        connects to must bear the name or address that was dialled. `serves_clients`: whether the port serves any gRPC
-        client, and not only nodes.
+        `alpn` lists the port's protocols in order of preference. `checks_address` enables hostname verification for
+        outgoing connections. `serves_clients` means that the port serves arbitrary gRPC clients, not only nodes.
         """
         self.files = files
         self.counters = TlsCounters()
@@ -107,18 +106,18 @@ class Certificates:
         self._tried = _fingerprint(files)
         self._changed_to: object = None
         self._failure = ""
-        """Why the certificates that were tried last can't be used; empty if they can."""
+        """The error from the last load attempt, or an empty string if it succeeded."""
         self.current = self._load()
         self._warn_of_files(self.current)
         self._note_expiry()
 
     async def keep_current(self) -> None:
-        """Load the files again whenever they change, until cancelled."""
+        """Reload the files whenever they change, until cancelled."""
         while True:
             await asyncio.sleep(POLL_SECONDS)
             try:
                 loaded = await asyncio.to_thread(self._load_changed)
-            except Exception:  # noqa: BLE001  a bug in the loading must not end the checks
+            except Exception:  # noqa: BLE001  a loading bug must not stop the polling
                 _log.exception("certificates can't be checked", cert=self.files.cert)
                 continue
             if loaded is not None:
@@ -130,7 +129,7 @@ class Certificates:
                 self._note_expiry()
 
     def _load_changed(self) -> Loaded | None:
-        """Return new certificates after two checks that found the same files; None if there are none."""
+        """Load changed files once they are stable for two checks. Return None if nothing new was loaded."""
         if self.files.renew is not None and not is_fresh(self.current.starts_at, self.current.expires_at):
             self._renew(self.files.renew)
         found = _fingerprint(self.files)
@@ -149,7 +148,7 @@ class Certificates:
         if _fingerprint(self.files) != found:
             return None  # The files were still being written.
         is_news = (found, cause) != (self._tried, self._failure)
-        # Certificates that failed are tried again: a fingerprint does not show that a file became readable.
+        # Failed loads are retried, because the fingerprint does not change when a file becomes readable.
         self._tried, self._failure = found, cause
         if loaded is not None:
             self._warn_of_files(loaded)
@@ -218,10 +217,10 @@ class Certificates:
 
 
 def _end_of_issuer(certificate: "x509.Certificate", context: ssl.SSLContext) -> datetime | None:
-    """Return the last end among the trusted CAs with the issuer's name: a renewed CA may be there twice."""
+    """Return the latest expiry of the trusted CAs that match the issuer. A renewed CA may appear twice."""
     from cryptography import x509  # noqa: PLC0415
 
-    # `cryptography` is stricter than OpenSSL. So it gets no unrelated CA of a bundle, and its errors stop no node.
+    # `cryptography` is stricter than OpenSSL, so skip a bundle's unrelated CAs and ignore parse errors.
     with suppress(ValueError, x509.InvalidVersion):
         name = certificate.issuer.public_bytes()
         named = [

@@ -1,8 +1,8 @@
-"""The parameters of TLS at both ends.
+"""TLS parameters for clients and servers.
 
-TLS 1.3, or TLS 1.2 with forward secrecy and authenticated encryption only, as HTTP/2 requires (RFC 9113, section
-9.2.2). There are no session tickets. So no session outlives the context that it began with, and after a change of
-certificates each new connection is verified in full.
+Connections use TLS 1.3, or TLS 1.2 with forward secrecy and authenticated encryption, as HTTP/2 requires (RFC 9113,
+section 9.2.2). Session tickets are disabled. No session outlives its context, so every new connection is fully verified
+after a certificate change.
 """
 
 import ssl
@@ -13,7 +13,7 @@ from meteora.errors import ConfigurationError
 from meteora.pem import PemFile, load_authorities
 
 HTTP2: Final = "h2"
-"""HTTP/2 by its name in ALPN. Meteora's clients speak it, and gRPC's servers reject connections that don't name it."""
+"""The ALPN id of HTTP/2. Meteora's clients offer it, and gRPC servers reject connections that don't."""
 
 HTTP1: Final = "http/1.1"
 
@@ -29,21 +29,21 @@ _SUITES: Final = {
         ("CHACHA20_POLY1305", "CHACHA20-POLY1305"),  # Go's earlier name.
     )
 }
-"""OpenSSL's names of the same suites, by IANA's."""
+"""OpenSSL cipher suite names, by IANA name."""
 
 _VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TLSv1_3}
 
 
 class Restrictions(NamedTuple):
-    """An operator's further limits on TLS."""
+    """Additional TLS restrictions configured by the operator."""
 
     min_version: str = "TLS1.2"
     max_version: str = "TLS1.3"
     cipher_suites: Sequence[str] = ()
-    """IANA's names of the allowed suites of TLS 1.2; empty for all."""
+    """IANA names of the allowed TLS 1.2 cipher suites. Empty allows all supported suites."""
 
     def apply(self, context: ssl.SSLContext) -> None:
-        """Restrict a context of this module. Raise `ConfigurationError` if that leaves no suite for TLS 1.2."""
+        """Apply the restrictions to a context. Raise `ConfigurationError` if no TLS 1.2 suite remains."""
         context.minimum_version, context.maximum_version = _VERSIONS[self.min_version], _VERSIONS[self.max_version]
         if self.cipher_suites and self.min_version == "TLS1.2":
             usable = [_SUITES[name] for name in self.cipher_suites if name in _SUITES]
@@ -55,11 +55,12 @@ class Restrictions(NamedTuple):
 
 
 def server_context(ca: PemFile | None, alpn: Sequence[str]) -> ssl.SSLContext:
-    """Return the context of a server. With a CA, clients must show a certificate that it has signed.
+    """Return a server context. With a CA, clients must present a certificate signed by it.
 
-    `alpn`: protocols that the port speaks, the best first. If a client names none of them, its first bytes decide.
+    `alpn` lists the port's protocols in order of preference. If a client offers none of them, the protocol is detected
+    from its first bytes.
 
-    Raise `ConfigurationError` if the CA's file holds no CA.
+    Raise `ConfigurationError` if the CA file contains no CA certificate.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     _restrict(context)
@@ -73,9 +74,9 @@ def server_context(ca: PemFile | None, alpn: Sequence[str]) -> ssl.SSLContext:
 
 
 def client_context(ca: PemFile | None, *, checks_address: bool) -> ssl.SSLContext:
-    """Return the context of a client. Without a CA, it trusts any server and does not check the address either.
+    """Return a client context. Without a CA, it trusts any server and skips hostname verification.
 
-    Raise `ConfigurationError` if the CA's file holds no CA.
+    Raise `ConfigurationError` if the CA file contains no CA certificate.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     _restrict(context)

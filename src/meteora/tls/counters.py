@@ -1,4 +1,4 @@
-"""Counters of the TLS connections of one port. The metrics are read from them."""
+"""Per-port TLS counters, exported as metrics."""
 
 from collections import Counter
 from dataclasses import dataclass, field
@@ -10,27 +10,27 @@ class Refusal(StrEnum):
     """Reason why a handshake failed or a connection was rejected."""
 
     PLAINTEXT = "plaintext"
-    """The other end does not speak TLS."""
+    """The remote side does not use TLS."""
     VERSION = "version"
-    """The other end speaks no version that this end accepts."""
+    """There is no TLS version in common."""
     CIPHER = "cipher"
-    """The two ends have no cipher in common."""
+    """There is no cipher suite in common."""
     NO_CERTIFICATE = "no-certificate"
-    """The other end has shown no certificate."""
+    """A required certificate was not presented."""
     EXPIRED_CERTIFICATE = "expired-certificate"
     """The certificate has expired, or is not valid yet."""
     UNTRUSTED_CERTIFICATE = "untrusted-certificate"
-    """The certificate is not signed by the CA, or not for this purpose."""
+    """The certificate is not signed by the CA, or is not valid for this purpose."""
     NAME_NOT_ALLOWED = "name-not-allowed"
-    """The certificate is signed by the CA, but none of its names is on the list, or it is for another host."""
+    """The certificate is signed by the CA, but has no allowed name or is for another host."""
     REFUSED_BY_CLIENT = "refused-by-client"
-    """The other end rejected this end's certificate, or ended the handshake."""
+    """The remote side rejected this node's certificate or aborted the handshake."""
     TIMEOUT = "timeout"
-    """The handshake took too long."""
+    """The handshake timed out."""
     CROWDED_OUT = "crowded-out"
-    """Another client needed the place of this handshake, which had taken longest."""
+    """The handshake was the oldest pending, and was evicted in favor of another client."""
     DISCONNECTED = "disconnected"
-    """The other end disconnected during the handshake, as probes do that only check whether a port is open."""
+    """The remote side disconnected during the handshake, as TCP port probes do."""
     OTHER = "other"
 
 
@@ -43,8 +43,8 @@ class TlsCounters:
     refused: Counter[Refusal] = field(default_factory=Counter)
     """Failed and rejected connections by reason."""
     reloads: int = 0
-    """Changed certificates that the node has loaded."""
+    """Number of successful certificate reloads."""
     failed_reloads: int = 0
-    """Changed certificates that the node could not load; it kept the old ones."""
+    """Number of failed reloads, after which the old certificates stayed in use."""
     expires_at: datetime | None = None
-    """Time at which the first certificate of the port's chain expires."""
+    """Earliest expiry time in the port's certificate chain, including its trusted CA."""

@@ -1,4 +1,4 @@
-"""Errors of OpenSSL, translated into a `Refusal` and a message that says how to fix the cause.
+"""Translation of OpenSSL errors into a `Refusal` and an actionable message.
 
 This module does no I/O.
 """
@@ -12,8 +12,7 @@ _EXPIRED: Final = frozenset({9, 10})
 """OpenSSL's codes for a certificate that is not valid yet, and for one that has expired."""
 
 _OF_ANOTHER_HOST: Final = frozenset({62, 64})
-"""OpenSSL's codes for a certificate without the name or the address of the host. Only nodes that connect to peers check
-it."""
+"""OpenSSL's codes for a hostname or IP address mismatch. Only outgoing peer connections check this."""
 
 _REFUSALS: Final = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": (Refusal.NO_CERTIFICATE, "the other end presented no certificate"),
@@ -22,7 +21,7 @@ _REFUSALS: Final = {
     "TLSV1_ALERT_PROTOCOL_VERSION": (Refusal.VERSION, "the two ends have no version of TLS in common"),
     "NO_SHARED_CIPHER": (Refusal.CIPHER, "the two ends have no cipher in common"),
     "WRONG_VERSION_NUMBER": (Refusal.PLAINTEXT, "the other end does not speak TLS"),
-    # Newer releases of OpenSSL report this in place of the reason.
+    # Newer OpenSSL releases report this instead of the specific reason.
     "RECORD_LAYER_FAILURE": (Refusal.OTHER, "a message is not TLS, or was changed in transit"),
     "HTTP_REQUEST": (Refusal.PLAINTEXT, "the other end does not speak TLS"),
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": (Refusal.NO_CERTIFICATE, "the other end requires a certificate"),
@@ -34,7 +33,7 @@ _OF_CERTIFICATES: Final = ("CERTIFICATE", "UNKNOWN_CA", "ACCESS_DENIED")
 
 
 class TlsFailure(ConnectionError):
-    """TLS has ended or prevented a connection. The message says why."""
+    """A TLS failure that prevented or terminated a connection."""
 
     def __init__(self, refusal: Refusal, reason: str) -> None:
         super().__init__(reason)
@@ -42,7 +41,7 @@ class TlsFailure(ConnectionError):
 
 
 def failure_of(error: ssl.SSLError) -> TlsFailure:
-    """Return the failure for an error of OpenSSL."""
+    """Convert an OpenSSL error to a `TlsFailure`."""
     if isinstance(error, ssl.SSLCertVerificationError):
         refusal = Refusal.EXPIRED_CERTIFICATE if error.verify_code in _EXPIRED else Refusal.UNTRUSTED_CERTIFICATE
         hint = _HINT if error.verify_code in _OF_ANOTHER_HOST else ""

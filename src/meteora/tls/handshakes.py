@@ -1,11 +1,11 @@
-"""The turns of the handshakes at one port: those that have begun are finished, and the others wait.
+"""Per-port TLS handshake scheduling: a limited number of handshakes run, and the rest are queued.
 
 Rules:
 
-- A handshake waits from the client's first bytes until it has a place. So a silent connection takes no place.
-- Each iteration of the event loop begins a few handshakes. So open connections are served in between.
-- Hosts take turns, and a stalled handshake yields its place to one that waits.
-- Of one host, the newest handshake goes first. In a long queue the oldest is about to time out, and so would each next.
+- A handshake is queued for a slot when the client's first bytes arrive, so a silent connection uses no slot.
+- Each event loop iteration starts only a few handshakes, so open connections are served in between.
+- Hosts are served round-robin, and a stalled handshake loses its slot to a queued handshake.
+- Each host's queue is LIFO. In a long FIFO queue, every handshake would be about to time out when it started.
 """
 
 import asyncio
@@ -15,29 +15,29 @@ from meteora.tls.counters import Refusal
 from meteora.tls.layer import TlsLayer
 
 MAX_HANDSHAKES: Final = 512
-"""Handshakes that have begun: so few that a busy host finishes its side of all before they count as stalled.
+"""Maximum concurrent handshakes. A busy host can finish its side of this many before they count as stalled.
 
-A client can make each take 200 KiB.
+A client can make each handshake use 200 KiB.
 """
 
 STALLED_SECONDS: Final = 3.0
-"""Seconds after which a handshake yields its place: some round trips, or a lost packet, on a slow link."""
+"""Seconds after which a handshake can be evicted. This allows a few round trips or a lost packet on a slow link."""
 
 IN_TURN: Final = 8
-"""Handshakes that begin in one iteration of the event loop. Each takes about a millisecond."""
+"""Handshakes started per event loop iteration. Each takes about a millisecond."""
 
 
 class Handshakes:
-    """The handshakes of one port that have a place, or wait for one."""
+    """A port's running and queued handshakes."""
 
     def __init__(self) -> None:
         self._waiting: dict[str, dict[TlsLayer, None]] = {}
-        """Handshakes in the order of their arrival, by hosts in the order of their turns."""
+        """Queued handshakes per host, in arrival order. The hosts are in round-robin order."""
         self._begun: dict[TlsLayer, float] = {}
-        """The time at which each counts as stalled, the earliest first."""
+        """Loop time at which each running handshake counts as stalled, earliest first."""
         self._is_turn_due = False
         self._timer: asyncio.TimerHandle | None = None
-        """Runs while handshakes wait, and no place is free."""
+        """Timer that runs while handshakes are queued and no slot is free."""
 
     def add(self, layer: TlsLayer) -> None:
         """Queue a handshake."""
@@ -45,7 +45,7 @@ class Handshakes:
         self._plan_turn()
 
     def remove(self, layer: TlsLayer) -> None:
-        """Forget a handshake that has ended."""
+        """Remove a finished handshake."""
         self._begun.pop(layer, None)
         if layer in (of_host := self._waiting.get(layer.host, {})):
             del of_host[layer]

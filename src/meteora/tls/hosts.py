@@ -1,4 +1,4 @@
-"""Checks of a certificate against a host, by the rules of etcd, which are those of Go's `crypto/x509`."""
+"""Matching of certificates against hosts, following etcd and Go's `crypto/x509`."""
 
 import asyncio
 import ipaddress
@@ -10,23 +10,23 @@ from typing import Final, NamedTuple
 from meteora.lookups import addresses_of, name_of
 
 NAMES_AT_ONCE: Final = 32
-"""Lookups at a time for one certificate. Its names must leave room for those of the peers."""
+"""Maximum concurrent DNS lookups per certificate, so that they can't starve lookups of peer addresses."""
 
 _LABEL: Final = r"[a-z0-9_][a-z0-9_-]*"
 _HOST_NAME: Final = re.compile(rf"{_LABEL}(\.{_LABEL})*")
 
 
 class Hosts(NamedTuple):
-    """The hosts in a certificate's subjectAltName. A common name, a URI or an e-mail address names no host."""
+    """The hosts in a certificate's subjectAltName. Common names, URIs and email addresses don't count."""
 
     dns_names: Sequence[str] = ()
     addresses: Sequence[str] = ()
 
     def include(self, host: str) -> bool:
-        """Return whether the certificate is for a name or an IP address. A wildcard stands for the first label."""
+        """Return whether the certificate covers a name or IP address. A wildcard matches the first label."""
         if address := _address(host.removeprefix("[").removesuffix("]")):
             return address in map(_address, self.addresses)
-        # Only ASCII has upper and lower case here: Python's `lower` would make a k of the Kelvin sign.
+        # Fold only ASCII case: Python's `lower` would turn the Kelvin sign into k.
         name, patterns = _lower(host), set(map(_lower, self.dns_names))
         relative = name.removesuffix(".")
         if name in patterns and name not in {"", "."}:
@@ -37,7 +37,7 @@ class Hosts(NamedTuple):
         )
 
     async def lead_to(self, address: str) -> bool:
-        """Return whether a name resolves to an address, or the address to one of the names."""
+        """Return whether a DNS name resolves to `address`, or its reverse lookup matches a DNS name."""
         address = _address(address)
         names = [name for name in self.dns_names if not name.startswith("*.")]
         places = asyncio.Semaphore(NAMES_AT_ONCE)
@@ -69,7 +69,7 @@ def _lower(name: str) -> str:
 
 
 def _address(text: str) -> str:
-    """Return an IP address in its one short form, as IPv4 if it is mapped from that; empty if the text is none."""
+    """Normalize an IP address, unwrapping IPv4-mapped addresses. Return an empty string if it is invalid."""
     try:
         address = ipaddress.ip_address(text.partition("%")[0])
     except ValueError:

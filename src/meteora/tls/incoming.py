@@ -1,4 +1,4 @@
-"""Admission at one port: handshakes in progress, the list of allowed names, counters and log lines."""
+"""Incoming TLS on one port: pending handshakes, allowed names, counters and logging."""
 
 import asyncio
 from collections.abc import Callable, Sequence
@@ -13,23 +13,24 @@ from meteora.tls.layer import Inside, TlsLayer
 from meteora.tls.peer_certificate import PeerCertificate
 
 LOG_AGAIN_SECONDS: Final = 60.0
-"""Seconds between log lines about the same host that is rejected for the same reason."""
+"""Minimum seconds between log lines for the same rejected host and reason."""
 
 Farewell = Callable[[bytes, str], bytes]
-"""Turns the client's first bytes and a reason into a message in the client's protocol."""
+"""Function that encodes a rejection in the client's protocol, given the client's first bytes and the reason."""
 
 _log = get_logger("tls")
 
 
 class IncomingTls:
-    """The admission of connections to one port."""
+    """TLS admission control for one port."""
 
     def __init__(
         self, certificates: Certificates, *, service: str, allowed_names: Sequence[str] = (), checks_host: bool = False
     ) -> None:
-        """`service`: name of the port's service in the log. `allowed_names`: clients need one of them, if any.
+        """Configure TLS for the port that logs call `service`.
 
-        `checks_host`: a certificate that names hosts is accepted only from one of them.
+        If `allowed_names` is not empty, a client certificate must contain one of them. With `checks_host`, a
+        certificate that lists hosts is accepted only from those hosts.
         """
         self.checks_host = checks_host
         self.certificates = certificates
@@ -41,16 +42,16 @@ class IncomingTls:
 
     @property
     def counters(self) -> TlsCounters:
-        """Return the port's counters."""
+        """The port's counters."""
         return self.certificates.counters
 
     @property
     def handshakes(self) -> int:
-        """Return how many handshakes are in progress, with rejected connections that may still read the reason."""
+        """The number of pending handshakes, including rejected connections that are still lingering."""
         return len(self._under_way)
 
     def new_layer(self, inside: Inside, farewell: Farewell) -> TlsLayer:
-        """Return the layer of an accepted connection; `farewell` writes the last message to a rejected client."""
+        """Create the TLS layer for an accepted connection. `farewell` encodes the message for a rejection."""
         return TlsLayer(self.certificates.current.server, _Entrance(self, inside, farewell))
 
     def stop(self) -> None:
@@ -59,17 +60,17 @@ class IncomingTls:
             layer.drop(Refusal.DISCONNECTED, "this node is stopping")
 
     def began(self, layer: TlsLayer) -> None:
-        """Add a handshake that is in progress."""
+        """Register a pending handshake."""
         self._under_way[layer] = None
 
     def drop_oldest(self, reason: str) -> None:
-        """Close the connection whose handshake has taken longest. There must be one."""
+        """Close the connection with the oldest pending handshake. At least one must be pending."""
         longest = next(iter(self._under_way))
         longest.drop(Refusal.CROWDED_OUT, reason)
         self.gone(longest)
 
     def ensure_allowed(self, certificate: PeerCertificate | None) -> None:
-        """Raise `TlsFailure` unless the certificate bears an allowed name."""
+        """Raise `TlsFailure` if names are restricted and the certificate has no allowed name."""
         if not self.allowed_names:
             return
         if certificate is None or not certificate.bears_one_of(self.allowed_names):
@@ -82,12 +83,12 @@ class IncomingTls:
         self.counters.handshakes += 1
 
     def gone(self, layer: TlsLayer) -> None:
-        """Forget a connection whose handshake, or whose last message after a failed one, has ended."""
+        """Stop tracking a connection that has completed its handshake or closed."""
         self._under_way.pop(layer, None)
         self.turns.remove(layer)
 
     def refused(self, host: str, failure: TlsFailure) -> None:
-        """Count a failed connection and log it now and then; no log line for a probe that only opens the port."""
+        """Count a failed connection and log it, rate-limited. Disconnects, such as port probes, are not logged."""
         self.counters.refused[failure.refusal] += 1
         if failure.refusal is not Refusal.DISCONNECTED:
             self._refusals.warning(
@@ -129,7 +130,7 @@ class _Entrance:
         return self._inside()
 
     def _is_host_known(self, layer: TlsLayer, certificate: PeerCertificate) -> bool:
-        """Return False while DNS is asked. Raise `TlsFailure` if the client is at no host of its certificate."""
+        """Return False while a DNS lookup is pending. Raise `TlsFailure` if the client's host doesn't match."""
         hosts, address = certificate.hosts, layer.host
         if not (hosts.dns_names or hosts.addresses) or hosts.include(address):
             return True

@@ -1,12 +1,12 @@
-"""TLS on one connection: a protocol for the socket's transport, and a transport for the protocol inside.
+"""TLS for one connection: a protocol to the socket's transport, and a transport to the inner protocol.
 
-Meteora has its own because the event loop's can't say why a handshake failed, sends no alert then, and keeps one set of
-certificates for as long as it listens.
+The event loop's built-in TLS is not used. It doesn't report why a handshake failed, sends no alert on failure, and
+can't change certificates while listening.
 
 Rules:
 
-- The protocol inside is created only after the handshake.
-- A client whose handshake fails gets an alert; a client that does not speak TLS gets a message in its own protocol.
+- The inner protocol is created only after the handshake.
+- A client whose handshake fails gets an alert. A plaintext client gets an error in its own protocol.
 """
 
 import asyncio
@@ -20,65 +20,68 @@ from meteora.tls.failure import TlsFailure, failure_of
 from meteora.tls.peer_certificate import PeerCertificate, peer_certificate
 
 HANDSHAKE_SECONDS = 5.0
-"""Seconds for a whole handshake that this end has dialled: some round trips over a slow link."""
+"""Timeout for an outgoing handshake: a few round trips over a slow link."""
 
 ACCEPTED_SECONDS = 20.0
-"""Seconds for that of an accepted connection, with the wait for its turn. gRPC's clients wait as long."""
+"""Timeout for an incoming handshake, including time in the queue. It matches gRPC's connect timeout."""
 
 MAX_HELLO_BYTES: Final = 32 << 10
-"""Bytes that a client may send before its handshake has its turn. An honest one sends about 2 KiB."""
+"""Maximum bytes that a client may send while its handshake is queued. A normal client sends about 2 KiB."""
 
 LAST_WORDS_SECONDS = 1.0
-"""Seconds for a rejected client to read the reason. If this end closed at once, data that the client has sent in
-between would make the client's system drop the message unread."""
+"""Seconds to linger so that a rejected client can read the reason. Closing with unread input would reset the
+connection, and the client's OS would discard the message.
+"""
 
 MAX_UNREAD_BYTES: Final = 16 << 10
-"""Bytes of TLS's own answers that the other end may leave unread before this end disconnects it. An honest one causes
-27 bytes of them, once in millions of records. The layer counts them because the protocol inside never sees them."""
+"""Maximum bytes of TLS control messages that the remote side may leave unread before it is disconnected. A normal peer
+triggers 27 bytes once in millions of records. This layer counts them because the inner protocol never sees them.
+"""
 
 NO_TLS: Final = "this port speaks TLS only"
 
 Inside = Callable[[], asyncio.BaseProtocol]
-"""Makes the protocol inside an open connection."""
+"""Factory for the inner protocol of an established connection."""
 
 _PIECE_BYTES: Final = 16 << 10
-"""Bytes that pass through OpenSSL's buffers at a time, as many as a record may have. The buffers never shrink, so each
-connection keeps the largest size that it has needed."""
+"""Bytes passed through OpenSSL's buffers at a time, equal to the maximum record size. The buffers never shrink, so each
+connection keeps its peak allocation.
+"""
 
 _HANDSHAKE_RECORD: Final = 22
 
 
 class Keeper(Protocol):
-    """Decides about connections. Each reports its begin, its success or failure once, and its end."""
+    """A connection's admission policy. The layer reports the handshake's start and outcome, and the close."""
 
     @property
     def is_server(self) -> bool:
-        """Return whether this end is the server."""
+        """Whether this side is the server."""
 
     def began(self, layer: "TlsLayer") -> None:
-        """Take note that a handshake begins."""
+        """Handle the start of a handshake."""
 
     def greeted(self, layer: "TlsLayer") -> None:
-        """Take note of a client's first bytes. A server answers them only after `take_turn`."""
+        """Handle a client's first bytes. The server responds only after `take_turn`."""
 
     def opened(self, layer: "TlsLayer") -> asyncio.BaseProtocol | None:
-        """Return the protocol inside after a handshake. Raise `TlsFailure` to reject the connection.
+        """Return the inner protocol after the handshake. Raise `TlsFailure` to reject the connection.
 
-        None puts the decision off: the layer reads nothing more, and asks again after `ask_again`.
+        Return None to defer the decision. The layer then pauses reading until `ask_again` repeats this call.
         """
 
     def failed(self, layer: "TlsLayer", failure: TlsFailure) -> None:
-        """Take note that the handshake failed or the connection was rejected."""
+        """Handle a failed handshake or a rejected connection."""
 
     def gone(self, layer: "TlsLayer") -> None:
-        """Take note that the connection has ended."""
+        """Clean up after the connection has closed."""
 
     def farewell(self, said: bytes, reason: str) -> bytes:
-        """Return the reason of a rejection in the protocol of the client, known by `said`, its first bytes."""
+        """Encode a rejection in the client's protocol, which is detected from its first bytes, `said`."""
 
 
 class TlsLayer(asyncio.Protocol):
-    """One connection: a transport for the protocol inside."""
+    """A TLS connection that acts as the transport for the inner protocol."""
 
     def __init__(self, context: ssl.SSLContext, keeper: Keeper, server_name: str | None = None) -> None:
         self._keeper = keeper
@@ -91,13 +94,13 @@ class TlsLayer(asyncio.Protocol):
         self._is_closing = self._is_settled = self._is_paused = False
         self._has_turn = not keeper.is_server
         self.host = ""
-        """The other end's address without the port; empty on a Unix socket."""
+        """The remote address without the port. Empty on a Unix socket."""
         self._unread_bytes = 0
-        """Bytes of TLS's own answers that the other end has not read."""
+        """Bytes of TLS control messages that the remote side has not read."""
         self._error: Exception | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.certificate: PeerCertificate | None = None
-        """The verified certificate of the other end; None if it has shown none, or before the end of the handshake."""
+        """The verified remote certificate, or None if there is none or the handshake is incomplete."""
 
     # asyncio.Protocol, for the socket
 
@@ -113,7 +116,7 @@ class TlsLayer(asyncio.Protocol):
             self._shake_hands()
 
     def data_received(self, data: bytes) -> None:
-        """Decrypt data from the socket, and pass it to the protocol inside."""
+        """Decrypt data from the socket and pass it to the inner protocol."""
         if self._is_closing:
             return
         if not self._has_turn:
@@ -135,25 +138,25 @@ class TlsLayer(asyncio.Protocol):
         """Let asyncio close the connection."""
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Report the end of the connection to its keeper and to the protocol inside."""
+        """Notify the `Keeper` and the inner protocol that the connection has closed."""
         self._is_closing = True
         self._settle(TlsFailure(Refusal.DISCONNECTED, "the other end disconnected during the handshake"))
         if self._timer is not None:
             self._timer.cancel()
         self._keeper.gone(self)
-        # The two refer to each other, and a cycle would stay until the garbage collector runs.
+        # Break the reference cycle with the inner protocol instead of leaving it to the garbage collector.
         inner, self._inner = self._inner, None
         if inner is not None:
             inner.connection_lost(self._error or exc)
 
     def pause_writing(self) -> None:
-        """Pause the protocol inside, because the socket's buffer is full."""
+        """Pause the inner protocol, because the socket's buffer is full."""
         self._is_paused = True
         if self._inner is not None:
             self._inner.pause_writing()
 
     def resume_writing(self) -> None:
-        """Resume the protocol inside."""
+        """Resume the inner protocol."""
         self._is_paused = False
         self._unread_bytes = 0
         if self._inner is not None:
@@ -162,7 +165,7 @@ class TlsLayer(asyncio.Protocol):
     # The handshake
 
     def _keep_hello(self, data: bytes) -> None:
-        """Keep data until the handshake's turn. The socket is still read, so a client that gives up costs no work."""
+        """Buffer data while the handshake is queued. Reading continues, so a disconnect is detected early."""
         kept_bytes = self._incoming.pending
         if not kept_bytes and data[0] != _HANDSHAKE_RECORD:
             self._transport.write(self._keeper.farewell(data, NO_TLS))
@@ -175,7 +178,7 @@ class TlsLayer(asyncio.Protocol):
                 self._keeper.greeted(self)
 
     def take_turn(self) -> None:
-        """Answer the client's first bytes."""
+        """Start the queued handshake by responding to the ClientHello."""
         self._has_turn = True
         if not self.is_closing():
             self._shake_hands()
@@ -210,7 +213,7 @@ class TlsLayer(asyncio.Protocol):
         self._inner.connection_made(cast(asyncio.Transport, self))
 
     def ask_again(self) -> None:
-        """Get the decision that the keeper has put off, and pass on the data that has come since the handshake."""
+        """Retry the deferred `Keeper.opened` call, and deliver the data received since the handshake."""
         if self.is_closing():
             return
         self._transport.resume_reading()
@@ -220,7 +223,7 @@ class TlsLayer(asyncio.Protocol):
             self._pass_on(self._inner, opened, is_end=self._decrypt(opened))
 
     def fail(self, refusal: Refusal, reason: str, *, lingers: bool = False) -> None:
-        """End the handshake. With `lingers`, the other end has a moment to read the messages that were sent before."""
+        """Fail the handshake. With `lingers`, stay open briefly so that the remote side can read the reason."""
         if self._is_closing:
             return
         self._is_closing = True
@@ -232,12 +235,12 @@ class TlsLayer(asyncio.Protocol):
             self._transport.abort()
 
     def drop(self, refusal: Refusal, reason: str) -> None:
-        """End the handshake, and close at once, even if it has failed before and the client may be reading why."""
+        """Fail the handshake and close immediately, even if the connection is already lingering."""
         self.fail(refusal, reason)
         self.abort()
 
     def _settle(self, failure: TlsFailure | None = None) -> None:
-        """Report the outcome of the handshake, once."""
+        """Stop the handshake timer and report any failure. Later calls do nothing."""
         if self._is_settled:
             return
         self._is_settled = True
@@ -249,11 +252,11 @@ class TlsLayer(asyncio.Protocol):
     # Data
 
     def _decrypt(self, opened: list[bytes]) -> bool:
-        """Add decrypted data to `opened`, and return whether the other end has sent its last data."""
+        """Append decrypted data to `opened`. Return whether the TLS stream has ended or failed."""
         try:
             while part := self._tls.read(_PIECE_BYTES):
                 opened.append(part)
-                # A read takes one whole record, and no byte beyond. One more would only raise an error, which is slow.
+                # Each read consumes exactly one record. Another read would only raise an exception, which is slow.
                 if not self._incoming.pending:
                     return False
         except ssl.SSLWantReadError:
@@ -272,14 +275,14 @@ class TlsLayer(asyncio.Protocol):
             self.close()
 
     def _ensure_read(self, count: int) -> None:
-        """Disconnect the other end if it does not read the answers of TLS itself, which grow by `count` bytes."""
+        """Count `count` bytes of TLS control messages, and disconnect if too many are unread."""
         if self._is_paused:
             self._unread_bytes += count
             if self._unread_bytes > MAX_UNREAD_BYTES:
                 self.abort()
 
     def _send(self, data: bytes | bytearray | memoryview) -> None:
-        """Encrypt data, and send all its records in one write. Raise `ssl.SSLError`."""
+        """Encrypt data and send all its records in one write. May raise `ssl.SSLError`."""
         records: list[bytes] = []
         while len(data) > _PIECE_BYTES:
             view = memoryview(data)
@@ -292,25 +295,25 @@ class TlsLayer(asyncio.Protocol):
             self._transport.write(b"".join(records))
 
     def _reply(self) -> None:
-        """Send encrypted data and the messages of TLS itself."""
+        """Send OpenSSL's pending output."""
         data = self._outgoing.read()
         if data and not self._transport.is_closing():
             self._transport.write(data)
 
-    # asyncio.Transport, for the protocol inside
+    # asyncio.Transport, for the inner protocol
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Encrypt and send data, as `asyncio.Transport.write`."""
+        """Encrypt and send data, like `asyncio.Transport.write`."""
         if self._is_closing:
             return
         try:
             self._send(data)
         except ssl.SSLError:
-            # The other end's last data was not TLS, so the answer to its earlier data can't be sent.
+            # Invalid input has broken the TLS session, so responses to earlier data can't be sent.
             self.abort()
 
     def close(self) -> None:
-        """Close both ends in order, as `asyncio.Transport.close`."""
+        """Shut down TLS and close gracefully, like `asyncio.Transport.close`."""
         if not self._is_closing:
             self._is_closing = True
             with suppress(ssl.SSLError):
@@ -319,12 +322,12 @@ class TlsLayer(asyncio.Protocol):
             self._transport.close()
 
     def abort(self) -> None:
-        """Close at once, as `asyncio.Transport.abort`."""
+        """Close immediately, like `asyncio.Transport.abort`."""
         self._is_closing = True
         self._transport.abort()
 
     def pause_reading(self) -> None:
-        """Pass on no more data until `resume_reading`."""
+        """Stop reading from the socket until `resume_reading`."""
         self._transport.pause_reading()
 
     def resume_reading(self) -> None:
@@ -332,7 +335,7 @@ class TlsLayer(asyncio.Protocol):
         self._transport.resume_reading()
 
     def can_write_eof(self) -> bool:
-        """Return False: TLS is closed at both ends or at none."""
+        """Return False, because this layer does not support half-close."""
         return False
 
     def is_closing(self) -> bool:
@@ -340,13 +343,13 @@ class TlsLayer(asyncio.Protocol):
         return self._is_closing or self._transport.is_closing()
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
-        """Set the limits of the socket's transport."""
+        """Set the write buffer limits of the underlying transport."""
         self._transport.set_write_buffer_limits(high, low)
 
     def get_write_buffer_size(self) -> int:
-        """Return the bytes in the buffer, encrypted."""
+        """Return the number of encrypted bytes in the write buffer."""
         return self._transport.get_write_buffer_size()
 
     def get_extra_info(self, name: str, default: Any = None) -> Any:
-        """Return facts about the socket; `certificate` is the other end's."""
+        """Return transport information. The name `certificate` returns the remote certificate."""
         return self.certificate if name == "certificate" else self._transport.get_extra_info(name, default)

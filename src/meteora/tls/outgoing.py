@@ -1,8 +1,8 @@
-"""The check of peers that this node connects to.
+"""Certificate verification for outgoing peer connections.
 
-The CA must have signed the peer's certificate. With a list of allowed names, the certificate must bear one of them, and
-the peer's address does not matter, because addresses change. Without a list, it must bear the name or the address that
-was dialled. `checks_host` asks for both, as etcd does.
+The peer's certificate must be signed by the CA. If allowed names are configured, the certificate must contain one of
+them, and the peer's address is ignored because addresses change. Otherwise, the certificate must match the dialled name
+or address. `checks_host` requires both, as etcd does.
 """
 
 import asyncio
@@ -16,11 +16,11 @@ from meteora.tls.failure import TlsFailure
 from meteora.tls.layer import Inside, TlsLayer
 
 _THIS_HOST: Final = "localhost"
-"""Name that a peer at 0.0.0.0 must bear: only nodes on the same host can connect to that address."""
+"""The certificate name required of a peer at 0.0.0.0, an address reachable only from the same host."""
 
 
 class OutgoingTls:
-    """Connects to peers, and shows them this node's certificate."""
+    """TLS for outgoing peer connections, which present this node's certificate."""
 
     def __init__(
         self, certificates: Certificates, *, allowed_names: Sequence[str] = (), checks_host: bool = False
@@ -30,16 +30,16 @@ class OutgoingTls:
         self.allowed_names = tuple(allowed_names)
 
     def new_layer(self, host: str, inside: Inside) -> tuple[TlsLayer, "asyncio.Future[None]"]:
-        """Return the layer of a connection to `host`, and a future.
+        """Return the TLS layer for a connection to `host`, and a future.
 
-        The future is done when the connection is open, and raises `TlsFailure` if the connection fails before.
+        The future resolves when the handshake succeeds, and raises `TlsFailure` if it fails.
         """
         name = _THIS_HOST if is_wildcard(host) else host
         dialling = _Dialling(self, inside, name)
         return TlsLayer(self._certificates.current.client, dialling, name), dialling.done
 
     def ensure_allowed(self, layer: TlsLayer, host: str) -> None:
-        """Raise `TlsFailure` unless the certificate of the peer at `host` bears an allowed name."""
+        """Raise `TlsFailure` if the peer's certificate fails the configured host or name checks."""
         certificate = layer.certificate
         if self.checks_host and certificate is not None and not certificate.hosts.include(host):
             raise TlsFailure(
@@ -76,13 +76,13 @@ class _Dialling:
             self.done.set_result(None)
         return self._inside()
 
-    def failed(self, layer: TlsLayer, failure: TlsFailure) -> None:  # noqa: ARG002  a keeper's signature
+    def failed(self, layer: TlsLayer, failure: TlsFailure) -> None:  # noqa: ARG002  required by `Keeper`
         if not self.done.done():
             self.done.set_exception(failure)
 
-    def gone(self, layer: TlsLayer) -> None:  # noqa: ARG002  likewise
-        """Let go of the protocol inside, which refers to the layer."""
+    def gone(self, layer: TlsLayer) -> None:  # noqa: ARG002  required by `Keeper`
+        """Drop the reference to the inner protocol, to break a cycle with the layer."""
         self._inside = asyncio.Protocol
 
-    def farewell(self, said: bytes, reason: str) -> bytes:  # noqa: ARG002  likewise
+    def farewell(self, said: bytes, reason: str) -> bytes:  # noqa: ARG002  required by `Keeper`
         return b""

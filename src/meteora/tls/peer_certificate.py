@@ -1,4 +1,4 @@
-"""The identity of the other end of a connection, by its verified certificate."""
+"""The remote identity of a connection, taken from its verified certificate."""
 
 import ipaddress
 import ssl
@@ -17,23 +17,23 @@ class PeerCertificate(NamedTuple):
     """The names in a verified certificate."""
 
     common_name: str | None
-    """The CN of the subject, the last of several as in Go; None if it has none."""
+    """The subject's CN, or None if absent. If there are several, the last is used, as in Go."""
     alternative_names: tuple[str, ...]
     """The names and addresses in its subjectAltName."""
     hosts: Hosts = Hosts()
-    """Those of them that name hosts."""
+    """The DNS names and IP addresses among the alternative names."""
 
     @property
     def names(self) -> tuple[str, ...]:
-        """Return all names, the common name first."""
+        """All names, starting with the common name."""
         return tuple(dict.fromkeys((*([self.common_name] if self.common_name else ()), *self.alternative_names)))
 
     def bears_one_of(self, names: Iterable[str]) -> bool:
-        """Return whether the certificate has one of these names. Upper and lower case are the same.
+        """Return whether the certificate has one of these names, ignoring case.
 
-        A wildcard in a certificate is a name like any other here: the list must have it as it stands. `CN=name`
-        matches only the common name, exactly, and `SAN=name` only an alternative name. `HOST=name` matches a
-        certificate that is valid for that host, also by a wildcard.
+        A wildcard in the certificate is compared literally. `CN=name` matches only the common name, case-sensitively.
+        `SAN=name` matches only an alternative name. `HOST=name` matches a certificate that is valid for that host,
+        including through a wildcard.
         """
         common = f"CN={self.common_name}" if self.common_name else None
         others = {name.lower() for name in self.names if not name.lower().startswith(("cn=", "san=", "host="))}
@@ -45,10 +45,10 @@ class PeerCertificate(NamedTuple):
 
 
 def peer_certificate(connection: ssl.SSLObject) -> PeerCertificate | None:
-    """Return the names in the other end's certificate; None if it has shown none or was asked for none.
+    """Return the names in the remote certificate, or None if no certificate was verified.
 
-    Raise `TlsFailure` for a certificate that can't be read or has expired. OpenSSL does not check the latter when a
-    session of TLS 1.2 is resumed.
+    Raise `TlsFailure` if the certificate is unreadable or has expired. OpenSSL does not check expiry when it resumes a
+    TLS 1.2 session.
     """
     try:
         found = connection.getpeercert()
@@ -61,7 +61,7 @@ def peer_certificate(connection: ssl.SSLObject) -> PeerCertificate | None:
     subject = cast("Iterable[_Names]", found.get("subject", ()))
     common_names = [value for part in subject for key, value in part if key == "commonName"]
     alternative = cast("Iterable[tuple[str, object]]", found.get("subjectAltName", ()))
-    # A directory name is not text, and can't be on a list of names.
+    # Skip directoryName entries, which are not strings and so can't match an allowed name.
     names = [(kind, value) for kind, value in alternative if isinstance(value, str)]
     return PeerCertificate(
         common_names[-1] if common_names else None,

@@ -1,7 +1,7 @@
-"""Certificates that a node makes itself, for a first try. They encrypt; only clients that have the CA can verify them.
+"""Auto-generated certificates for trying Meteora out. Only clients that have the CA can verify them.
 
-An authority of the node's own signs them. It never expires, so that a client with a copy of `kv-cert.pem` can verify
-each later certificate, too.
+The node's own CA signs them. That CA never expires, so a client with a copy of `kv-cert.pem` can also verify every
+renewed certificate.
 """
 
 import ipaddress
@@ -21,17 +21,17 @@ if TYPE_CHECKING:
 VALIDITY: Final = timedelta(days=365)
 
 RENEWAL: Final = timedelta(days=60)
-"""Time before its end at which a certificate is replaced: earlier than the log would warn of it."""
+"""How long before expiry a certificate is renewed. Renewal happens before the expiry warning would be logged."""
 
 _AUTHORITY_STARTS: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _AUTHORITY_ENDS: Final = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
-"""The date that RFC 5280 defines for certificates without an end."""
+"""The date that RFC 5280 defines for certificates that never expire."""
 
 
 def self_signed_files(folder: Path, service: str, hosts: Iterable[str]) -> tuple[Path, Path]:
-    """Return the files of a certificate for these hosts and of its key. Make them if they are missing or unfit.
+    """Return the certificate and key paths for `hosts`, generating the files if missing or unsuitable.
 
-    Blocks. Raise `OSError`.
+    This call blocks and may raise `OSError`.
     """
     cert, key = folder / f"{service}-cert.pem", folder / f"{service}-key.pem"
     # A certificate can hold only ASCII names.
@@ -63,7 +63,7 @@ def _is_good(cert: Path, names: list[str]) -> bool:
 
 
 def _fit(cert: Path, key: Path) -> bool:
-    """Return whether the key belongs to the certificate. It may not after a crash while both were written."""
+    """Return whether the key matches the certificate. A crash between the two writes causes a mismatch."""
     try:
         # Without a password, OpenSSL would ask for one on the terminal.
         ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(cert, key, password="")
@@ -73,9 +73,9 @@ def _fit(cert: Path, key: Path) -> bool:
 
 
 def _authority(path: Path) -> "tuple[x509.Certificate, ec.EllipticCurvePrivateKey]":
-    """Return the authority in a file. Make a new one if the file is missing or damaged.
+    """Load the CA from a file. Generate a new CA if the file is missing or corrupt.
 
-    Its key and certificate are one file, so that they are written together or not at all.
+    The key and certificate share one file, so that they are written atomically.
     """
     from cryptography import x509  # noqa: PLC0415
     from cryptography.hazmat.primitives import serialization  # noqa: PLC0415
@@ -90,7 +90,7 @@ def _authority(path: Path) -> "tuple[x509.Certificate, ec.EllipticCurvePrivateKe
     except (FileNotFoundError, ValueError):
         pass
     key = ec.generate_private_key(ec.SECP256R1())
-    # The name is unique, so that a client that trusts several nodes can tell their authorities apart.
+    # The name is unique, so that a client that trusts several nodes can distinguish their CAs.
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"meteora node {secrets.token_hex(8)}")])
     builder = _builder(name, name, key, key).not_valid_before(_AUTHORITY_STARTS).not_valid_after(_AUTHORITY_ENDS)
     usage = x509.KeyUsage(
@@ -113,7 +113,7 @@ def _authority(path: Path) -> "tuple[x509.Certificate, ec.EllipticCurvePrivateKe
 def _make(
     service: str, names: list[str], authority: "tuple[x509.Certificate, ec.EllipticCurvePrivateKey]"
 ) -> tuple[bytes, bytes]:
-    """Return a certificate with its authority's, and its key."""
+    """Generate a certificate. Return its PEM chain, including the CA, and its PEM key."""
     from cryptography import x509  # noqa: PLC0415
     from cryptography.hazmat.primitives.asymmetric import ec  # noqa: PLC0415
     from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID  # noqa: PLC0415
@@ -125,7 +125,7 @@ def _make(
     usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
     builder = (
         _builder(name, issuer.subject, key, issuer_key)
-        # Clocks of other hosts may be behind.
+        # Allow for clock skew on other hosts.
         .not_valid_before(now - timedelta(hours=1))
         .not_valid_after(now + VALIDITY)
         .add_extension(x509.SubjectAlternativeName(map(_general_name, names)), critical=False)

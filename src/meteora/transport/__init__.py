@@ -1,13 +1,13 @@
-"""Messages between nodes: two streams to each peer, with bounded queues that drop messages when they are full.
+"""The peer transport: two streams to each peer, with bounded queues that drop messages when full.
 
 Rules:
 
-- A message arrives once, or not at all: Raft needs no more. This package never sends a lost message again. The core
-  does, when it knows that the message is still useful.
-- Sending never waits. A slow, dead or rejecting peer fills only its own queue, which is bounded.
-- Appends and proposals to one peer arrive in order, on the bulk stream. The control stream has all other messages.
-- Each batch is checked for its sender before it is read, and each entry for its checksum.
+- Delivery is at most once, which is sufficient for Raft. This package never resends a lost message. The Raft core
+  resends a message if it is still needed.
+- Sending never blocks. A slow, dead or rejecting peer fills only its own bounded queue.
+- Appends and proposals to a peer arrive in order, on the bulk stream. The control stream carries all other messages.
+- The sender of each batch is checked before its messages are unpacked, and each entry's checksum is verified.
 
-`interface` is the part that the node uses; `outgoing`, `link`, `outbox` and `queue` send; `incoming` and `intake`
-receive; `packed`, `codec` and `channel` define the format and settings of both ends; `legacy` serves earlier releases.
+`interface` is the API that the node uses. `outgoing`, `link`, `outbox` and `queue` send. `incoming` and `intake`
+receive. `packed`, `codec` and `channel` define the wire format and shared settings. `legacy` supports earlier releases.
 """

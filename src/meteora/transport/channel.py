@@ -1,4 +1,4 @@
-"""The limits of a connection between peers, and the reason for a failed one."""
+"""Peer connection settings and connection error messages."""
 
 import os
 import socket
@@ -7,19 +7,21 @@ from typing import Final
 from meteora.raft.message import MessageKind
 
 BULK_KINDS: Final = frozenset({MessageKind.APPEND, MessageKind.PROPOSE})
-"""The messages that carry entries. They have a connection of their own: on a slow link, a heartbeat or a vote would
-wait behind them for longer than an election timeout. Raft accepts the other messages in any order."""
+"""The message kinds that carry entries. They use a separate connection, because on a slow link they could delay
+heartbeats and votes beyond the election timeout. Raft tolerates reordering of the other messages.
+"""
 
 KEEPALIVE_SECONDS: Final = 2
-"""Seconds without data after which a peer is pinged. The connection ends if the answer takes as long again."""
+"""Seconds of silence before a peer is pinged. The same period is the base timeout for the acknowledgement."""
 
 MAX_MESSAGE_BYTES: Final = 64 * 1024 * 1024
-"""Longest gRPC message that a receiver accepts: a batch, or one longer message alone, with a large reserve. Without a
-limit, anyone with access to the port could fill the receiver's memory."""
+"""Maximum gRPC message size from a peer, with ample headroom for a batch or a single large message. Without a limit,
+anyone with access to the port could exhaust the receiver's memory.
+"""
 
 
 def why_unreachable(error: OSError | ValueError) -> str:
-    """Return why there is no connection, for people."""
+    """Return a human-readable reason for a connection failure."""
     if isinstance(error, socket.gaierror):
         return f"can't resolve its host name: {error.strerror}"
     # asyncio's message would repeat the address.

@@ -1,4 +1,4 @@
-"""The parts of a stream between peers that are not Raft messages: its metadata, reports, and long entries."""
+"""Encoding of peer stream content other than Raft messages: metadata, reports and large entries."""
 
 from collections import deque
 from collections.abc import Iterable
@@ -11,38 +11,38 @@ from meteora.raft.errors import CorruptEntry
 from meteora.transport.interface import DiskUsage, Identity, Promises
 
 PROTOCOL_VERSION = 1
-"""Raised when an older release would misread this one's messages, so that it rejects them instead."""
+"""The peer protocol version. Increment it if older releases would misread new messages, so that they reject them."""
 
 REFUSAL_METADATA_KEY = "meteora-refusal"
-"""Trailing metadata of a rejected stream: a `Refusal`, for programs. The status details are for people."""
+"""Trailing metadata key for a rejected stream's machine-readable `Refusal`. The status details are human-readable."""
 
 INSTANCE_METADATA_KEY = "meteora-instance"
-"""Metadata that opens a stream: the sender's instance id, in decimal."""
+"""Request metadata key for the sender's instance id, in decimal."""
 
 RUN_METADATA_KEY = "meteora-run"
-"""Metadata that opens a stream: the sender's run id, in decimal."""
+"""Request metadata key for the sender's run id, in decimal."""
 
 ADDRESS_METADATA_KEY = "meteora-raft-address"
-"""Metadata that opens a stream: host:port of the sender, for a receiver that does not know the members."""
+"""Request metadata key for the sender's host:port, for a receiver that does not know the membership."""
 
 LEVEL_METADATA_KEY = "meteora-level"
-"""Metadata that opens a stream: the feature level that the sender supports, in decimal. Absent: 0."""
+"""Request metadata key for the sender's supported feature level, in decimal. The default is 0."""
 
 VERSION_METADATA_KEY = "meteora-version"
-"""Metadata that opens a stream: the version of the sender's program, for people."""
+"""Request metadata key for the sender's human-readable version."""
 
 EntryHeaders = dict[int, bytes]
 """Encoded headers by the `id` of their entry. Valid only while the caller keeps those entries alive."""
 
 LONG_ENTRY_BYTES: Final = 1024 * 1024
-"""An entry above this travels in parts."""
+"""Entry size in bytes above which an entry is sent in chunks."""
 
 PART_BYTES: Final = 255 * 1024
-"""Bytes of a long entry in one batch, which then fits into a frame of HTTP/2."""
+"""Chunk size for large entries, in bytes. A batch with one chunk fits in one HTTP/2 frame."""
 
 
 class MalformedBatch(MeteoraError):
-    """No healthy node of this protocol version sends such a batch. Ends the stream, and stays inside this package."""
+    """A batch that is invalid in this protocol version. It closes the stream and never leaves this package."""
 
 
 def header_of(entry: Entry, encoded: EntryHeaders) -> bytes:
@@ -55,7 +55,7 @@ def header_of(entry: Entry, encoded: EntryHeaders) -> bytes:
 
 
 class LongEntry:
-    """A long entry that is sent in parts. Its data are never copied as a whole."""
+    """A large entry that is sent in chunks. Its data is never copied as a whole."""
 
     __slots__ = ("_data", "_header", "_offset")
 
@@ -65,7 +65,7 @@ class LongEntry:
         self._offset = 0
 
     def next_part(self) -> peer_pb2.EntryPart:
-        """Return the next part, which may be the last."""
+        """Return the next chunk. The final chunk has `is_last` set."""
         end = self._offset + PART_BYTES
         data = self._data[self._offset : end]
         part = data.tobytes() if self._offset else b"".join((self._header, data))
@@ -74,7 +74,7 @@ class LongEntry:
 
 
 class IncomingEntries:
-    """The long entries of one stream, assembled from their parts."""
+    """One stream's reassembly buffer for large entries."""
 
     def __init__(self) -> None:
         self._whole: deque[Entry] = deque()
@@ -83,11 +83,11 @@ class IncomingEntries:
 
     @property
     def size_bytes(self) -> int:
-        """Return the bytes of entries whose message has not arrived."""
+        """The buffered bytes of entries whose message has not arrived."""
         return self._whole_bytes + self._decoder.size_bytes
 
     def feed(self, part: peer_pb2.EntryPart) -> None:
-        """Take the next part. Raise `MalformedBatch` if the entry is damaged."""
+        """Add the next chunk. Raise `MalformedBatch` if the entry is corrupt."""
         try:
             self._decoder.feed(part.data)
             if part.is_last:
@@ -107,7 +107,7 @@ class IncomingEntries:
 
 
 def is_long(entry: Entry) -> bool:
-    """Return whether an entry is sent in parts."""
+    """Return whether an entry is large enough to be sent in chunks."""
     return entry_bytes(entry) > LONG_ENTRY_BYTES
 
 
@@ -121,7 +121,7 @@ def encode_batch(
     promises: Promises | None = None,
     entry_part: peer_pb2.EntryPart | None = None,
 ) -> peer_pb2.Batch:
-    """Return a batch of protobuf. An empty one is an introduction; only earlier releases get `messages` in it."""
+    """Build a protobuf `Batch`. An empty batch opens a stream. `messages` is only for earlier releases."""
     return peer_pb2.Batch(
         protocol_version=PROTOCOL_VERSION,
         cluster_id=identity.cluster_id,
@@ -136,15 +136,15 @@ def encode_batch(
 
 
 def decode_disk_usage(usage: peer_pb2.Room) -> DiskUsage:
-    """Return a peer's report of its disk space."""
+    """Decode a peer's disk usage report."""
     return DiskUsage(*[getattr(usage, field) for field in DiskUsage._fields])
 
 
 def encode_promises(promises: Promises) -> peer_pb2.Promises:
-    """Return a member's promises as a message."""
+    """Convert `Promises` to protobuf."""
     return peer_pb2.Promises(**promises._asdict())
 
 
 def decode_promises(promises: peer_pb2.Promises) -> Promises:
-    """Return the promises in a message."""
+    """Convert protobuf to `Promises`."""
     return Promises(promises.term, promises.committed_index, promises.accepted_index)

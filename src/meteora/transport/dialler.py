@@ -1,4 +1,4 @@
-"""Connections to peers, with or without TLS: for the streams of Raft, and for other calls between nodes."""
+"""Outgoing peer connections, with or without TLS, for Raft streams and other calls between nodes."""
 
 import asyncio
 from collections.abc import Callable, Iterable
@@ -15,24 +15,27 @@ if TYPE_CHECKING:
     import grpc
 
 CONNECT_SECONDS: Final = 10.0
-"""Seconds for the name look-up, the connection and its handshake, if the caller has no deadline."""
+"""Timeout for the DNS lookup, connection and handshake together. Callers may set a shorter deadline."""
 
 
 class Dialler:
-    """Makes connections to the Raft addresses of other nodes. `tls` checks their certificates."""
+    """A factory for connections to other nodes' Raft addresses. `tls` verifies their certificates."""
 
     def __init__(
         self, tls: OutgoingTls | None = None, routes: Iterable[tuple[str, str]] = (), source_host: str | None = None
     ) -> None:
-        """`routes`: addresses of nodes, each with the address to dial instead. `source_host`: see `open_socket`."""
+        """Create a dialler. `routes` maps node addresses to the addresses to dial instead.
+
+        For `source_host`, see `open_socket`.
+        """
         self._tls = tls
         self._routes = dict(routes)
         self._source_host = source_host
 
     async def connect(self, address: str, ping_delay: Callable[[], float] | None = None) -> ClientConnection:
-        """Return a connection to `address` (host:port). Raise `ConnectionError` with the reason if there is none.
+        """Connect to `address` (host:port). Raise `ConnectionError` on failure.
 
-        `ping_delay` returns the seconds that a ping may wait behind data.
+        `ping_delay` returns extra seconds to allow for a keepalive ping queued behind data.
         """
         try:
             async with asyncio.timeout(CONNECT_SECONDS):
@@ -48,7 +51,7 @@ class Dialler:
         return connection
 
     def open_channel(self, address: str) -> "grpc.aio.Channel":
-        """Return a new channel to the node at `address`, for the stubs of its services."""
+        """Return a new channel to the node at `address`, for use with generated stubs."""
         channel = Http2Channel(lambda: self.connect(address), address, max_message_bytes=MAX_MESSAGE_BYTES)
-        # It has the methods that the stubs of Meteora's services use.
+        # `Http2Channel` implements the methods that Meteora's stubs use.
         return cast("grpc.aio.Channel", channel)

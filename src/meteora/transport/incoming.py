@@ -1,4 +1,4 @@
-"""The receiving end: accepts or rejects streams, and passes their batches to an `Intake`, and snapshots to the node."""
+"""The receiving side, which admits peer streams and passes their batches and snapshots to the node."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator
@@ -36,7 +36,7 @@ from meteora.transport.interface import (
 )
 
 PART_TIMEOUT_SECONDS = 30.0
-"""Seconds for the next part of a snapshot. A sender that has stopped must not block others."""
+"""Timeout for the next snapshot chunk. A stalled sender must not block other transfers."""
 
 _MAX_NUMBER = 2**64 - 1
 _MAX_DIGITS = len(str(_MAX_NUMBER))
@@ -46,17 +46,17 @@ _Context = grpc.aio.ServicerContext[peer_pb2.Batch, peer_pb2.Welcome]
 _SnapshotContext = grpc.aio.ServicerContext[peer_pb2.SnapshotPart, peer_pb2.SnapshotWanted]
 
 _Introduction = peer_pb2.Batch | peer_pb2.SnapshotOffer
-"""Messages with the sender, the receiver and the cluster."""
+"""The message types that identify the sender, the receiver and the cluster."""
 
 _log = get_logger("transport")
 
 
 class SnapshotStalled(MeteoraError):
-    """The sender has stopped sending a snapshot. Ends the stream, and stays inside this package."""
+    """The snapshot sender has stalled. This error closes the stream and never leaves this package."""
 
 
 class PeerReceiver(PeerServiceServicer):
-    """The service `PeerService` without `Join`, which the server adds. It needs Meteora's host, for packed batches."""
+    """`PeerService` without `Join`, which the server adds. Packed batches require Meteora's gRPC server."""
 
     def __init__(self, identity: Identity, inbox: Inbox) -> None:
         self._identity = identity
@@ -69,7 +69,7 @@ class PeerReceiver(PeerServiceServicer):
     async def SendSnapshot(  # noqa: N802  the method's name in the proto
         self, request_iterator: AsyncIterator[peer_pb2.SnapshotPart], context: _SnapshotContext
     ) -> AsyncIterator[peer_pb2.SnapshotWanted]:
-        """Receive a snapshot. End the stream when it is complete, or with the reason for rejecting it."""
+        """Receive a snapshot. The stream ends when the snapshot is complete or has been rejected."""
         offer = (await anext(request_iterator, peer_pb2.SnapshotPart())).offer
         refusal = self._reception.refusal_of(offer, _stated_by(context))
         if refusal is not None:
@@ -85,12 +85,12 @@ class PeerReceiver(PeerServiceServicer):
         except MeteoraError as error:
             yield peer_pb2.SnapshotWanted(refusal=str(error), is_damaged=isinstance(error, SnapshotDamaged))
             async for _ in request_iterator:
-                pass  # Parts that were in transit.
+                pass  # Discard the chunks in flight.
 
     async def Exchange(  # noqa: N802  the method's name in the proto
         self, request_iterator: AsyncIterator[peer_pb2.Batch], context: _Context
     ) -> AsyncIterator[peer_pb2.Welcome]:
-        """Receive batches while they are valid. Otherwise, end the stream with FAILED_PRECONDITION or DATA_LOSS."""
+        """Receive batches. Fail with FAILED_PRECONDITION for a rejected sender, or DATA_LOSS for a bad batch."""
         stated = _stated_by(context)
         introduction = await anext(request_iterator, None)
         if introduction is None:
@@ -119,7 +119,7 @@ class PeerReceiver(PeerServiceServicer):
 
     async def _refuse(self, batch: _Introduction, refusal: Refusal, context: _Context | _SnapshotContext) -> NoReturn:
         detail = self._explain(batch, refusal, _stated_by(context).release)
-        # A node that was removed on purpose gets this answer, too, so that is no warning.
+        # Rejecting a removed member is expected, so it is not logged as a warning.
         log = self._refusals.info if refusal in REMOVALS else self._refusals.warning
         log(
             "peer refused",
@@ -133,7 +133,7 @@ class PeerReceiver(PeerServiceServicer):
         await context.abort(grpc.StatusCode.FAILED_PRECONDITION, detail, metadata)
 
     def _explain(self, batch: _Introduction, refusal: Refusal, release: Release) -> str:
-        """Return the reason in words, for the logs of both ends."""
+        """Return a human-readable reason for both nodes' logs."""
         cluster_id, node_id = self._identity.cluster_id, self._identity.node_id
         match refusal:
             case Refusal.PROTOCOL_VERSION:
@@ -180,7 +180,7 @@ def _value_of(context: _Context | _SnapshotContext, key: str) -> str:
 async def _take(
     parts: AsyncIterator[peer_pb2.SnapshotPart], incoming: IncomingSnapshot
 ) -> AsyncGenerator[peer_pb2.SnapshotWanted, None]:
-    """Write the parts of a snapshot. Yield the next position until the snapshot is complete. Raise `MeteoraError`."""
+    """Write snapshot chunks, yielding the next expected position until done. May raise `MeteoraError`."""
     try:
         position = await incoming.begin()
         while not incoming.is_complete:
@@ -190,7 +190,7 @@ async def _take(
                 return
             chunk = SnapshotChunk(SnapshotPosition(part.table_number, part.offset_bytes), part.data, part.checksum)
             position = await incoming.write(chunk)
-        # The sender continues from there at once, so the node must know the snapshot before.
+        # Install before acknowledging, because the sender immediately resumes replication after the snapshot.
         await incoming.finish()
         yield _wanted(position, is_complete=True)
     finally:
@@ -198,7 +198,7 @@ async def _take(
 
 
 async def _next_part(parts: AsyncIterator[peer_pb2.SnapshotPart]) -> peer_pb2.SnapshotPart | None:
-    """Return the next part; None at the end. Raise `SnapshotStalled`."""
+    """Return the next chunk, or None at the end. Raise `SnapshotStalled` on timeout."""
     try:
         async with asyncio.timeout(PART_TIMEOUT_SECONDS):
             return await anext(parts, None)

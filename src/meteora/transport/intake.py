@@ -1,6 +1,6 @@
-"""The batches of one stream, on their way from the connection to the node's `Inbox`.
+"""Validation of a stream's batches and their delivery to the node's `Inbox`.
 
-Rule: the node is asked about the sender for every batch, because a node can be removed while its stream is open.
+Rule: the sender is checked for every batch, because a member can be removed while its stream is open.
 """
 
 from typing import NamedTuple
@@ -23,22 +23,22 @@ from meteora.transport.legacy import from_protobuf
 from meteora.transport.packed import is_packed, unpack_batch
 
 MAX_PARTS_BYTES = MAX_MESSAGE_BYTES
-"""Bytes of the long entries of one message."""
+"""Maximum total bytes of one message's chunked entries."""
 
 MAX_INCOMPLETE_BYTES = 4 * MAX_MESSAGE_BYTES
-"""Bytes of incomplete messages on all streams together."""
+"""Maximum total bytes of incomplete messages across all streams."""
 
 MAX_COUNTED_SENDERS = 1024
-"""Senders whose bytes are counted: more than a cluster has members."""
+"""Maximum number of senders with byte counters, well above any cluster's size."""
 
 
 class Stated(NamedTuple):
-    """The facts about a sender in the metadata of its stream."""
+    """The sender's self-reported identity, from the stream's metadata."""
 
     instance_id: int
-    """0 if it is missing or malformed."""
+    """The sender's instance id, or 0 if missing or malformed."""
     run_id: int
-    """Likewise."""
+    """The sender's run id, or 0 if missing or malformed."""
     release: Release
 
 
@@ -52,7 +52,7 @@ class Refused(Exception):
 
 
 class Reception:
-    """The part of a node that all incoming streams share."""
+    """The state shared by all of a node's incoming streams."""
 
     def __init__(self, identity: Identity, inbox: Inbox) -> None:
         self.identity = identity
@@ -63,7 +63,7 @@ class Reception:
         """Received bytes by sender."""
 
     def refusal_of(self, batch: peer_pb2.Batch | peer_pb2.SnapshotOffer, stated: Stated) -> Refusal | None:
-        """Return why the node rejects a message with this sender, receiver and cluster; None if it accepts it."""
+        """Check a message's version, cluster, receiver and sender. Return the rejection reason, or None."""
         if batch.protocol_version != PROTOCOL_VERSION:
             return Refusal.PROTOCOL_VERSION
         if batch.cluster_id != self.identity.cluster_id:
@@ -78,16 +78,19 @@ class Reception:
     def count(self, sender: int, size_bytes: int) -> None:
         """Count the bytes of an accepted batch."""
         before = self.received_bytes.get(sender, 0)
-        # This node may not know the members at this point, and a sender may lie. So the number of senders is limited.
+        # Bound the number of counters: the membership may be unknown here, and sender ids can be forged.
         if before or len(self.received_bytes) < MAX_COUNTED_SENDERS:
             self.received_bytes[sender] = before + size_bytes
 
 
 class Intake:
-    """Checks the batches of one stream, and passes their content on. Methods raise `Refused` or `MalformedBatch`."""
+    """The receiver for one stream's batches. Its methods raise `Refused` or `MalformedBatch`."""
 
     def __init__(self, reception: Reception, stated: Stated, introduction: peer_pb2.Batch) -> None:
-        """`introduction` is the first batch. It names the sender of packed batches, and must be `checked` first."""
+        """Create the receiver for a stream whose first batch is `introduction`.
+
+        That batch identifies the sender of packed batches, so it must be passed to `checked` first.
+        """
         self._reception = reception
         self._stated = stated
         self._introduction = introduction
@@ -100,7 +103,7 @@ class Intake:
         self._reception.incomplete.discard(self._entries)
 
     def take(self, encoded: bytes) -> None:
-        """Take a later batch, in either form."""
+        """Process a packed or protobuf batch that follows the first batch."""
         if not is_packed(encoded):
             batch = _parsed(encoded)
             self.pass_on(batch, self.checked(batch), len(encoded))
@@ -113,7 +116,7 @@ class Intake:
         self._deliver(sender, messages, len(encoded))
 
     def checked(self, batch: peer_pb2.Batch) -> list[Message]:
-        """Check a batch of protobuf, and keep its part of a long entry. Return its messages."""
+        """Validate a protobuf batch, buffer its entry chunk if any, and return its messages."""
         refusal = self._reception.refusal_of(batch, self._stated)
         if refusal is not None:
             raise Refused(refusal, batch)
@@ -122,7 +125,7 @@ class Intake:
         return unpack_batch(from_protobuf(batch.messages), batch.sender, batch.receiver, self._entries)
 
     def pass_on(self, batch: peer_pb2.Batch, messages: list[Message], size_bytes: int) -> None:
-        """Pass the messages and the reports of a `checked` batch to the node."""
+        """Deliver a validated batch's messages and reports to the node."""
         inbox = self._reception.inbox
         self._deliver(batch.sender, messages, size_bytes)
         if batch.state_report:

@@ -1,4 +1,4 @@
-"""The node's view of its peers' connections: a `Transport` for sending, and the `Inbox` that the node provides."""
+"""The node's interface to its peers: a `Transport` for sending, and the node's `Inbox` for receiving."""
 
 from collections.abc import Collection, Mapping, Sequence
 from enum import StrEnum
@@ -10,36 +10,37 @@ from meteora.raft.message import Message
 
 
 class Identity(NamedTuple):
-    """This node as its peers know it."""
+    """The identity that this node presents to its peers."""
 
     cluster_id: int
     node_id: int
     instance_id: int
-    """A random number, drawn once per data directory. It distinguishes a removed node from a later one with the same
-    id."""
+    """A random number generated once per data directory. It distinguishes a removed node from a later node with the
+    same id.
+    """
     raft_address: str
-    """host:port of this node for its peers."""
+    """The host:port that this node advertises to its peers."""
     release: Release = FIRST_RELEASE
     """The release and feature level that this node reports."""
     run_id: int = 0
-    """A random number, drawn for each start. It distinguishes two processes on copies of one data directory."""
+    """A random number generated at each start. It distinguishes processes running on copies of one data directory."""
 
 
 class Refusal(StrEnum):
-    """Reason why a node rejects another one. The values are sent to peers, and never change their meaning."""
+    """The reason why a node rejects a peer. The values are sent on the wire and must keep their meaning."""
 
     PROTOCOL_VERSION = "protocol-version"
-    """The two nodes have different versions of the peers' protocol."""
+    """The two nodes use different peer protocol versions."""
     FOREIGN_CLUSTER = "foreign-cluster"
     """The two nodes belong to different clusters."""
     WRONG_RECEIVER = "wrong-receiver"
-    """The batch is addressed to another node than the one that listens there."""
+    """The batch is addressed to a different node than the one that received it."""
     FORGED_SENDER = "forged-sender"
-    """The batch names its receiver, or no node, as its sender."""
+    """The batch's sender id is 0 or the receiver's own id."""
     REMOVED_SENDER = "removed-sender"
     """The sender was removed from the cluster."""
     REMOVED_LONG_AGO = "removed-long-ago"
-    """The sender was removed, and another member after it; a majority knew of the first removal before the second."""
+    """The sender was removed, and so was another member later. A quorum therefore knows of the sender's removal."""
     RELEASE_TOO_OLD = "release-too-old"
     """The cluster is at a feature level that the sender's release does not support."""
     SECOND_PROCESS = "second-process"
@@ -55,26 +56,26 @@ class DiskUsage(NamedTuple):
     stored_bytes: int = 0
     quota_bytes: int = 0
     free_bytes: int = 0
-    """Free bytes on its disk."""
+    """Free disk space, in bytes."""
     min_free_bytes: int = 0
-    """Bytes that must stay free on its disk."""
+    """Minimum disk space to keep free, in bytes."""
     is_over_quota: bool = False
-    """Not computed from the numbers alone, so that it does not change constantly. The same holds for `is_disk_low`."""
+    """Whether the quota is exceeded. This flag and `is_disk_low` use hysteresis to avoid flapping."""
     is_disk_low: bool = False
 
 
 class Promises(NamedTuple):
-    """The least that the data directory of a member has on its disk."""
+    """Lower bounds on the term and log that a member has persisted."""
 
     term: int = 0
     committed_index: int = 0
-    """The log reaches this index for good."""
+    """An index that the member's log will always reach."""
     accepted_index: int = 0
-    """The log reaches this index for as long as the member stays in `term`."""
+    """An index that the member's log reaches as long as the member stays in `term`."""
 
 
 class SnapshotNotSent(MeteoraError):
-    """A snapshot did not reach its receiver completely. The next attempt continues after the received part."""
+    """A snapshot transfer did not complete. The next attempt resumes after the data already received."""
 
 
 class SnapshotUnusable(SnapshotNotSent):
@@ -82,14 +83,14 @@ class SnapshotUnusable(SnapshotNotSent):
 
 
 class SnapshotPosition(NamedTuple):
-    """A place in a snapshot: a number of complete tables, and of bytes in the next one."""
+    """A position in a snapshot: the number of complete tables, and a byte offset in the next table."""
 
     table_number: int
     offset_bytes: int
 
 
 class SnapshotChunk(NamedTuple):
-    """Bytes of a snapshot, with their position."""
+    """A chunk of snapshot data with its position."""
 
     position: SnapshotPosition
     data: bytes
@@ -102,115 +103,121 @@ class OutgoingSnapshot(Protocol):
 
     @property
     def term(self) -> int:
-        """Return the term of the leader that sends the snapshot."""
+        """The term of the leader that sends the snapshot."""
 
     @property
     def manifest(self) -> bytes:
-        """Return the description of the snapshot, which the receiver needs first."""
+        """The encoded snapshot manifest, which is sent first."""
 
     async def read(self, position: SnapshotPosition) -> tuple[SnapshotChunk, SnapshotPosition] | None:
-        """Return the chunk at `position`, and the next position; None at the end. Raise `SnapshotNotSent`."""
+        """Return the chunk at `position` and the next position, or None at the end.
+
+        Raise `SnapshotNotSent` on failure.
+        """
 
 
 class IncomingSnapshot(Protocol):
     """A snapshot that this node receives. Its positions always match the data on disk."""
 
     async def begin(self) -> SnapshotPosition:
-        """Return the first missing position. Raise `MeteoraError`."""
+        """Return the first missing position. Raise `MeteoraError` on failure."""
 
     async def write(self, chunk: SnapshotChunk) -> SnapshotPosition:
-        """Write a chunk if it is the expected one. Return the next missing position. Raise `MeteoraError`."""
+        """Write a chunk if it is the expected one. Return the next missing position. May raise `MeteoraError`."""
 
     @property
     def is_complete(self) -> bool:
-        """Return whether no data is missing."""
+        """Whether all data has been received."""
 
     async def finish(self) -> None:
-        """Install the complete snapshot; return when the node has done so. Raise `MeteoraError`."""
+        """Install the complete snapshot and wait until that is done. Raise `MeteoraError` on failure."""
 
     def close(self) -> None:
         """End the transfer."""
 
 
 class Transport(Protocol):
-    """Sends messages to the other members. Used on one event loop only."""
+    """The interface for sending messages to other members. It must be used on a single event loop."""
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Send messages to their receivers. Never wait: drop those for a full queue or an unknown receiver.
+        """Send messages without blocking. Drop a message if its queue is full or its receiver is unknown.
 
-        Entries in several messages of one call are encoded once.
+        An entry that appears in several of the messages is encoded once.
         """
 
     def report(self, report: bytes) -> None:
-        """Send a report of the node's state to every peer. A newer report replaces it; any may be lost."""
+        """Send a state report to every peer. Reports may be lost, and a newer one replaces an unsent one."""
 
     def report_disk_usage(self, usage: DiskUsage) -> None:
-        """Send the node's disk space to every peer, as `report` does."""
+        """Send the node's disk usage to every peer, like `report`."""
 
     def report_promises(self, promises: Promises) -> None:
-        """Send the node's own promises to every peer, as `report` does."""
+        """Send the node's own `Promises` to every peer, like `report`."""
 
     def set_peers(self, addresses: Mapping[int, str]) -> None:
-        """Replace the peers: node id to Raft address (host:port) of every other member.
+        """Replace the peer set. `addresses` maps every other member's id to its Raft address (host:port).
 
-        Opens, closes and moves connections as needed. Unchanged ones are not disturbed.
+        Connections are opened and closed as needed. Connections to unchanged peers are kept.
         """
 
     def disconnected(self) -> Collection[int]:
         """Return the peers to which no stream is open."""
 
     async def send_snapshot(self, peer: int, snapshot: OutgoingSnapshot) -> None:
-        """Return when the peer has the whole snapshot. There is no time limit, and `send` is not delayed.
+        """Send a snapshot and wait for completion. There is no overall timeout, and `send` is not delayed.
 
-        Raises `SnapshotNotSent`, or `SnapshotUnusable` if the node should make another snapshot.
+        Raise `SnapshotNotSent` on failure, or `SnapshotUnusable` if the node should create a new snapshot.
         """
 
     async def close(self) -> None:
-        """End all connections, and wait for their end. Queued and later messages are dropped."""
+        """Close all connections and wait until they are closed. Queued and later messages are dropped."""
 
 
 class Inbox(Protocol):
-    """The node's methods for messages from peers. Called on the event loop, never from within `Transport.send`."""
+    """The node's callbacks for peer events. They run on the event loop, never inside `Transport.send`."""
 
     def admits(self, sender: int, instance_id: int, level: int, run_id: int) -> Refusal | None:
-        """Return why the node rejects a sender's messages; None if it accepts them. Runs for each batch: must be quick.
+        """Return the reason to reject a sender, or None to accept it. This runs per batch and must be fast.
 
-        `instance_id` and `run_id` are the sender's, and `level` the feature level that its program supports, as stated
-        for this stream; 0 if it stated none.
+        `instance_id`, `run_id` and `level` (the sender's supported feature level) come from the stream's metadata, and
+        are 0 if absent.
         """
 
     def called_by_other_cluster(self, cluster_id: int, receiver: int) -> None:
-        """Take note of a rejected call: another cluster expects its member `receiver` at this node's address."""
+        """Handle a rejected call from another cluster that expects its member `receiver` at this address."""
 
     def introduced(self, sender: int, instance_id: int, raft_address: str, release: Release) -> Promises:
-        """Take note of an accepted stream, and of the sender's address, which is empty if it has stated none.
+        """Record an accepted stream and the sender's address, which is empty if the sender omitted it.
 
-        `instance_id` is as in `admits`. Return the sender's promises, as far as the node knows them.
+        Return the sender's last known `Promises`. For `instance_id`, see `admits`.
         """
 
     def welcomed(self, peer: int, run_id: int, promises: Promises) -> bool:
-        """Take a peer's answer to a new stream: its run id, and this node's promises. Return whether to send on it."""
+        """Handle a peer's `Welcome` on a new stream. Return whether to use the stream.
+
+        `run_id` is the peer's run id, and `promises` is the peer's record of this node's `Promises`.
+        """
 
     def receive(self, sender: int, messages: Sequence[Message], instance_id: int) -> None:
-        """Take a batch of checked messages for this node, in order. `instance_id` is as in `admits`."""
+        """Process a batch of validated messages, in order. For `instance_id`, see `admits`."""
 
     def reported(self, sender: int, report: bytes) -> None:
-        """Take a peer's report of its state, as given to `Transport.report`."""
+        """Handle a state report that a peer sent with `Transport.report`."""
 
     def disk_usage_reported(self, sender: int, usage: DiskUsage) -> None:
-        """Take a peer's report of its disk space."""
+        """Handle a peer's disk usage report."""
 
     def promises_reported(self, sender: int, instance_id: int, promises: Promises) -> None:
-        """Take a peer's report of its own promises. `instance_id` is as in `admits`."""
+        """Handle a peer's report of its own `Promises`. For `instance_id`, see `admits`."""
 
     def offered(self, sender: int, term: int, manifest: bytes) -> IncomingSnapshot:
-        """Return the receiver of a snapshot from a leader of `term`. Raise `MeteoraError` to reject it."""
+        """Accept a snapshot offered by the leader of `term`, or raise `MeteoraError` to reject it."""
 
     def unreachable(self, peer: int) -> None:
-        """Take note of lost messages to a peer: its stream has ended or could not be opened, or its queue was full.
+        """Handle message loss to a peer whose stream closed or failed to open, or whose queue was full.
 
-        Called once per attempt to connect and per full queue, not per message.
+        Called once per connection attempt or queue overflow, not per message.
         """
 
     def refused(self, peer: int, refusal: Refusal, detail: str) -> None:
-        """Take note that a peer rejects this node's messages. Called once, not per attempt."""
+        """Handle a peer's rejection of this node. Called when the link's state changes, not per attempt."""

@@ -1,7 +1,7 @@
-"""Raft messages as protobuf, for members of release 0.4.0 and earlier.
+"""Protobuf encoding of Raft messages, for members running release 0.4.0 or earlier.
 
-Both directions convert from or to the packed form, so queues and checks know only that one. A flag without a field in
-`peer.proto` is left out.
+Messages are converted to and from the packed format, so queues and validation handle only that format. Flags that have
+no field in `peer.proto` are dropped.
 """
 
 from collections.abc import Iterable
@@ -13,7 +13,7 @@ _MAX_KIND = 0xFF
 
 
 def to_protobuf(packed: bytes) -> peer_pb2.Message:
-    """Return a message that this node has packed."""
+    """Convert a locally packed message to protobuf."""
     kind, flags, term, index, log_term, commit, hint, context_bytes, count = HEAD.unpack_from(packed)
     at = HEAD_BYTES + context_bytes
     message = peer_pb2.Message(
@@ -34,7 +34,7 @@ def to_protobuf(packed: bytes) -> peer_pb2.Message:
 
 
 def from_protobuf(messages: Iterable[peer_pb2.Message]) -> bytes:
-    """Return a peer's messages as a packed batch, unchecked. Raise `MalformedBatch` for a kind that does not fit."""
+    """Convert protobuf messages to an unvalidated packed batch. Raise `MalformedBatch` for a kind over 255."""
     parts: list[bytes] = []
     for message in messages:
         if message.kind > _MAX_KIND:

@@ -1,10 +1,11 @@
-"""The link to one peer: a task that keeps its control stream and its bulk stream open.
+"""The link to one peer: a task that keeps the control stream and the bulk stream open.
 
 Rules:
 
-- Each stream has a new connection.
-- The streams open and end together. A leader whose entries can't arrive must not keep its role by heartbeats.
-- The link logs and reports only changes: connected, rejected, and unreachable if that lasts for a while.
+- Each stream uses its own new connection.
+- The streams open and close together. A leader that can't deliver entries must not stay leader through heartbeats
+  alone.
+- The link logs only state changes: connected, rejected, and unreachable for `UNREACHABLE_LOG_SECONDS`.
 """
 
 import asyncio
@@ -38,21 +39,23 @@ from meteora.transport.outbox import Outbox
 
 FIRST_PAUSE_SECONDS = 0.05
 MAX_PAUSE_SECONDS = 1.0
-"""Longest pause in seconds between attempts to connect. The pause doubles from the first one on. So a restarted peer is
-found within this time."""
+"""Maximum backoff between connection attempts, in seconds. The backoff doubles from `FIRST_PAUSE_SECONDS`. A restarted
+peer is detected within this time.
+"""
 
 CLOSED_PORT_PAUSE_SECONDS = 0.1
-"""Longest pause in seconds while the peer's host is up and its port is closed. A peer that comes back without its data
-may found a second cluster, and serves clients until it is called."""
+"""Maximum backoff in seconds while the peer's host is up but its port is closed. A peer that restarts without its data
+may bootstrap a second cluster, and serves clients until a member contacts it.
+"""
 
 WELCOME_TIMEOUT_SECONDS = 3.0
-"""Seconds for the name look-up, the connection, and the peer's welcome. Long enough for one lost SYN."""
+"""Timeout for the DNS lookup, the connection and the peer's `Welcome`. It allows for one lost SYN."""
 
 UNREACHABLE_LOG_SECONDS = 3.0
-"""Seconds after which the log reports an unreachable peer. Peers that are starting or stopping take less."""
+"""Seconds before an unreachable peer is logged, so that normal startup and shutdown cause no warnings."""
 
 SLOWEST_BYTES_PER_SECOND = 64 << 10
-"""The rate below which a bulk stream may count as broken. Two streams of a leader share the slowest link."""
+"""Throughput below which a bulk stream may be treated as broken. Two of a leader's streams share the slowest link."""
 
 _EXCHANGE = "/meteora.peer.PeerService/Exchange"
 
@@ -62,7 +65,7 @@ _log = get_logger("transport")
 
 
 class Ending(NamedTuple):
-    """How an attempt or a stream ended."""
+    """The reason why a connection attempt failed or a stream closed."""
 
     cause: str
     refusal: Refusal | None = None
@@ -77,10 +80,10 @@ class _Welcomed(NamedTuple):
 
 
 class BackOff:
-    """Pauses between attempts: doubling, with jitter, so that peers don't all connect to a restarted node at once.
+    """Exponential backoff with jitter, so that peers don't all reconnect to a restarted node at once.
 
-    The pauses start again from the shortest only after a stream that outlived the longest pause. Otherwise, a stream
-    that always breaks at once would be opened twenty times a second.
+    The backoff resets only after a stream has outlived the maximum backoff. Otherwise, a stream that always fails
+    immediately would be reopened twenty times a second.
     """
 
     __slots__ = ("_opened_at", "_pause_seconds")
@@ -90,11 +93,11 @@ class BackOff:
         self._opened_at = math.inf
 
     def opened(self) -> None:
-        """Note that the attempt succeeded, and a stream is open."""
+        """Record that the attempt succeeded and a stream is open."""
         self._opened_at = time.monotonic()
 
     def next_seconds(self) -> float:
-        """Return the pause after an attempt, or its stream, has ended."""
+        """Return the seconds to wait after a failed attempt or a closed stream."""
         if time.monotonic() - self._opened_at > MAX_PAUSE_SECONDS:
             self._pause_seconds = FIRST_PAUSE_SECONDS
         self._opened_at = math.inf
@@ -104,7 +107,7 @@ class BackOff:
 
 
 class PeerLink:
-    """Connects to one peer, at one address, until its task is cancelled."""
+    """A link to one peer at one address. It keeps reconnecting until its task is cancelled."""
 
     def __init__(
         self,
@@ -133,7 +136,7 @@ class PeerLink:
         self._endings = 0
         self._bulk_connection: ClientConnection | None = None
         self._arrived_bytes = 0
-        """The bytes of the bulk stream that were ahead of its last answered ping."""
+        """Bulk stream bytes known to have arrived, because they preceded the last acknowledged ping."""
         self.ping_seconds = Histogram(REQUEST_SECONDS)
         self._call: ClientCall | None = None
         """The control stream; None unless both streams are open."""
@@ -146,17 +149,17 @@ class PeerLink:
 
     @property
     def is_connected(self) -> bool:
-        """Return whether the peer has accepted this node."""
+        """Whether both streams are open and accepted by the peer."""
         return self._call is not None
 
     @property
     def sent_bytes(self) -> int:
-        """Return the bytes of all batches so far."""
+        """The total bytes of all batches sent."""
         return self.control.sent_bytes + self.bulk.sent_bytes
 
     @property
     def failures(self) -> int:
-        """Return the number of dropped messages, failed attempts, and disconnections."""
+        """The number of dropped messages, failed attempts and disconnections."""
         return self.control.failures + self.bulk.failures + self._endings
 
     def round_trip_seconds(self) -> float | None:
@@ -164,7 +167,7 @@ class PeerLink:
         return None if self._call is None else self._call.connection.round_trip_seconds()
 
     def ping(self) -> None:
-        """Add the time until the peer's process answers to `ping_seconds`, if it is connected."""
+        """Ping the peer if it is connected, and record the round-trip time in `ping_seconds`."""
         if self._call is not None:
             self._call.connection.time_ping(self.ping_seconds.observe)
 
@@ -190,7 +193,7 @@ class PeerLink:
                 return control
             bulk = await self._open(connections, self._ping_delay)
             return bulk if isinstance(bulk, Ending) else await self._carry(control, bulk)
-        except Exception as error:  # noqa: BLE001  without a link, the peer would never hear this node again
+        except Exception as error:  # noqa: BLE001  otherwise the link would never reconnect
             _log.exception("peer link failed, reconnecting", address=self.address)
             return Ending(f"INTERNAL: {error!r}")
         finally:
@@ -224,7 +227,7 @@ class PeerLink:
         return ClientCall(connection, headers, greeting, has_more=True, max_message_bytes=_MAX_WELCOME_BYTES)
 
     async def _carry(self, control: _Welcomed, bulk: _Welcomed) -> Ending:
-        """Give the streams to the outboxes, until one stream ends."""
+        """Attach the streams to the outboxes, and wait until either stream ends."""
         self._back_off.opened()
         self._tell_connected()
         self._call, self._bulk_connection = control.call, bulk.call.connection
@@ -239,7 +242,7 @@ class PeerLink:
         return ended.pop().result()
 
     def _ping_delay(self) -> float:
-        """Return the seconds for which the bulk stream's backlog may keep the peer silent."""
+        """Return the seconds by which the bulk stream's backlog may delay a response from the peer."""
         if self._bulk_connection is None:
             return 0.0
         sent_bytes, queued_bytes = self.bulk.sent_bytes, self.bulk.queued_bytes
@@ -248,7 +251,7 @@ class PeerLink:
             self._arrived_bytes = sent_bytes - queued_bytes
 
         self._bulk_connection.time_ping(note_answer)
-        # A peer enlarges the window before it has read half of it.
+        # A peer sends a WINDOW_UPDATE before it has read half of the window.
         return min(sent_bytes - self._arrived_bytes, STREAM_WINDOW_BYTES // 2) // SLOWEST_BYTES_PER_SECOND
 
     def _tell_connected(self) -> None:
@@ -267,7 +270,7 @@ class PeerLink:
         if ending.refusal is None:
             _log.warning("peer unreachable", peer=self._peer, address=self.address, cause=ending.cause)
         else:
-            # A removal on purpose ends like this, too, so that is no error.
+            # Rejection after a member removal is expected, so it is not logged as an error.
             log = _log.info if ending.refusal in REMOVALS else _log.error
             log("rejected by peer", peer=self._peer, address=self.address, reason=state, detail=ending.cause)
             self._loop.call_soon(self._inbox.refused, self._peer, ending.refusal, ending.cause)

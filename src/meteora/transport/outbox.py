@@ -1,11 +1,11 @@
-"""The messages and reports for one stream to a peer.
+"""The outgoing messages and reports for one peer stream.
 
 Rules:
 
-- `flush` writes to the socket within the call, and schedules nothing, unless the peer reads too slowly.
-- A long entry is sent in parts, if the peer's release accepts parts.
-- The outbox accepts messages while the link connects and while the stream is open. It drops messages in the pause
-  between attempts, and queued ones when a stream ends: Raft sends useful ones again.
+- `flush` writes to the socket synchronously. It defers work only if the peer reads too slowly, or after `TURN_BYTES`.
+- A large entry is sent in chunks if the peer's release supports them.
+- The outbox accepts messages while the link is connecting or connected. It drops new messages during backoff, and
+  queued messages when a stream closes. Raft resends any that are still needed.
 """
 
 import asyncio
@@ -22,14 +22,14 @@ from meteora.transport.packed import pack_batch
 from meteora.transport.queue import OutgoingQueue
 
 TURN_BYTES: Final = 2 * 1024 * 1024
-"""Bytes after which other work gets a turn. A peer that reads as fast as this node sends would otherwise block it."""
+"""Bytes to send before yielding to the event loop. Otherwise, sending to a fast peer could block the loop."""
 
 _LONG_BYTES: Final = 64 << 10
-"""Length from which a batch is sent without a copy behind its prefix."""
+"""Batch size in bytes from which the prefix is sent separately, to avoid copying the batch."""
 
 
 class Outbox:
-    """Sends to one peer, on the streams that its `PeerLink` opens."""
+    """The sender for one of a peer's two streams, which `PeerLink` opens and reopens."""
 
     def __init__(self, identity: Identity, peer: int, inbox: Inbox) -> None:
         self._identity = identity
@@ -41,30 +41,30 @@ class Outbox:
         self._disk_usage: DiskUsage | None = None
         self._promises: Promises | None = None
         self._stream: Stream | None = None
-        """The open stream; None before the peer's welcome."""
+        """The open stream, or None while the link is not connected."""
         self._takes_parts = self._takes_packed = False
         self._is_pausing = self._is_flush_due = self._is_loss_told = False
         self.sent_bytes = 0
         self.failures = 0
-        """Dropped messages."""
+        """Number of dropped messages."""
 
     @property
     def queued_bytes(self) -> int:
-        """Return the part of `sent_bytes` that still waits in the stream. A ping overtakes it."""
+        """The part of `sent_bytes` that is still queued in the stream. Pings bypass this queue."""
         return 0 if self._stream is None else self._stream.queued_bytes
 
     def expect_stream(self) -> None:
-        """Note that an attempt to connect begins, and queue messages for it."""
+        """Start queuing messages for a new connection attempt."""
         self._is_pausing = self._is_loss_told = False
 
     def open(self, stream: Stream, welcome: peer_pb2.Welcome) -> None:
-        """Send on this stream from now on, in the forms that the peer accepts."""
+        """Start sending on `stream`, in the formats that the peer supports."""
         self._stream = stream
         self._takes_parts, self._takes_packed = welcome.takes_parts, welcome.takes_packed
         self.flush()
 
     def pause(self) -> None:
-        """Drop messages until `expect_stream`, because the attempt or its stream has ended. The link reports that."""
+        """Drop messages until `expect_stream`, because the link is down. `PeerLink` reports the loss."""
         self._stream = None
         self._is_pausing = self._is_loss_told = True
         self._queue.clear()
@@ -76,24 +76,24 @@ class Outbox:
             self._note_loss()
 
     def report(self, report: bytes) -> None:
-        """Send a report of the node's state, if the peer can be reached."""
+        """Send a state report, unless the link is backing off."""
         if not self._is_pausing:
             self._report = report
             self.flush()
 
     def report_disk_usage(self, usage: DiskUsage) -> None:
-        """Send a report of the node's disk space, if the peer can be reached."""
+        """Send a disk usage report, unless the link is backing off."""
         if not self._is_pausing:
             self._disk_usage = usage
             self.flush()
 
     def report_promises(self, promises: Promises) -> None:
-        """Send the node's promises. They never become wrong, so they may wait for a stream."""
+        """Send the node's `Promises`. They stay valid, so they are kept until a stream is open."""
         self._promises = promises
         self.flush()
 
     def flush(self) -> None:
-        """Send queued messages and reports in as few batches as possible, as long as the peer reads them."""
+        """Send queued messages and reports in as few batches as possible, as far as flow control allows."""
         stream = self._stream
         if stream is None or self._is_flush_due:
             return
@@ -119,7 +119,7 @@ class Outbox:
         return bool(self._report) or self._disk_usage is not None or self._promises is not None
 
     def _send_next(self, stream: Stream) -> None:
-        """Send the reports, the next part of a long entry, and the next messages."""
+        """Send the pending reports, the next chunk of a large entry, and the next messages."""
         part = self._queue.take_part() if self._takes_parts else None
         messages = self._queue.take(in_parts=self._takes_parts)
         if self._queue.is_empty:
@@ -133,7 +133,7 @@ class Outbox:
             self._write(stream, pack_batch(messages))
 
     def _batch_with(self, part: peer_pb2.EntryPart | None, messages: list[peer_pb2.Message]) -> bytes:
-        """Return a `Batch` of protobuf with these and the reports, and forget the reports."""
+        """Serialize a protobuf `Batch` with `part`, `messages` and the pending reports, and clear the reports."""
         report, usage, promises = self._report, self._disk_usage, self._promises
         self._report, self._disk_usage, self._promises = b"", None, None
         batch = encode_batch(
@@ -150,9 +150,9 @@ class Outbox:
             stream.send_now(batch)
 
     def _note_loss(self) -> None:
-        """Count a failure. Report it to the node, once until the queue is empty or the next attempt begins."""
+        """Count a dropped message. Notify the node only once until the queue drains or the link reconnects."""
         self.failures += 1
         if not self._is_loss_told:
             self._is_loss_told = True
-            # Called later, because the node may be in its own call of `send`.
+            # Defer the callback, because the node may currently be inside `send`.
             self._loop.call_soon(self._inbox.unreachable, self._peer)

@@ -14,21 +14,21 @@ from meteora.transport.snapshots import send_snapshot
 
 
 class GrpcTransport:
-    """Sends to each other member over a link of its own. Made and used on one event loop.
+    """A `Transport` with one link per peer. It must be created and used on a single event loop.
 
-    It owns the tasks of its links. Each exists until its link is closed, and none after `close`.
+    The transport owns the link tasks. Each task runs until its link is closed, and none outlives `close`.
     """
 
     def __init__(
         self, identity: Identity, inbox: Inbox, dialler: Dialler, own_address: Callable[[], str] | None = None
     ) -> None:
-        """`own_address` gives the Raft address to state on each new stream, in place of that of `identity`."""
+        """Create a transport. `own_address`, if given, overrides the address advertised on each new stream."""
         self._own_address = own_address or (lambda: identity.raft_address)
         self._identity = identity
         self._inbox = inbox
         self._dialler = dialler
         self._links: dict[int, PeerLink] = {}
-        # Tasks of all links, those that are closing included.
+        # The tasks of all links, including links that are closing.
         self._tasks: set[asyncio.Task[None]] = set()
 
     def send(self, messages: Sequence[Message]) -> None:
@@ -70,7 +70,7 @@ class GrpcTransport:
 
     @property
     def links(self) -> Mapping[int, PeerLink]:
-        """Return the link to each peer. Callers must not change the mapping."""
+        """The links, by peer id. Callers must not modify the mapping."""
         return self._links
 
     def disconnected(self) -> Collection[int]:

@@ -1,10 +1,10 @@
-"""Raft messages in their packed form, in which members exchange them. `docs/internals/peer-protocol.md` has the layout.
+"""The packed wire format of Raft messages. See `docs/internals/peer-protocol.md` for the layout.
 
-Entries have the same encoding as on disk, checksum included, and are always checked.
+Entries use their on-disk encoding, and their checksums are always verified.
 
-As Raft assumes, members may fail, but do not lie; so the content of messages is trusted. But messages that no member
-could send are malformed: one without a term, entries with gaps or decreasing terms, numbers close to the limit of 64
-bits. The core would take them for a broken invariant, and stop its node.
+Raft assumes no Byzantine faults, so message content is trusted. However, messages that no member could send are
+rejected as malformed: a missing term, entries with gaps or decreasing terms, or numbers near the 64-bit limit. The Raft
+core would treat them as an invariant violation and stop the node.
 """
 
 import struct
@@ -23,17 +23,17 @@ from meteora.transport.codec import (
 )
 
 MARK: Final = b"\0"
-"""The first byte of a packed batch. No message of protobuf begins with it."""
+"""The first byte of a packed batch. No protobuf message starts with it."""
 
 HEAD: Final = struct.Struct(">BBQQQQQII")
-"""Kind, flags, term, index, log term, commit, hint, bytes of the context, number of entries."""
+"""Message header: kind, flags, term, index, log term, commit, hint, context length, entry count."""
 
 Head = tuple[int, int, int, int, int, int, int, int, int]
 
 HEAD_BYTES: Final = 50
 
 LENGTH: Final = struct.Struct(">I")
-"""Bytes of the entry that follows; 0 for a long one, which has come in parts."""
+"""Length of the following entry, or 0 for a large entry that was sent ahead in chunks."""
 
 LENGTH_BYTES: Final = 4
 
@@ -41,13 +41,14 @@ REJECT: Final = 0x01
 """The flag for `Message.reject`. A receiver ignores flags that it does not know."""
 
 MAX_NUMBER: Final = 2**63 - 1
-"""Highest term or index. The next number, too, fits into 64 bits."""
+"""Maximum term or index, chosen so that incrementing it can't overflow 64 bits."""
 
 _WITHOUT_TERM: Final = frozenset({MessageKind.PROPOSE, MessageKind.READ_INDEX, MessageKind.TRANSFER_LEADER})
 
 _KINDS: Final = {kind.value: kind for kind in MessageKind if kind is not MessageKind.SNAPSHOT}
-"""All kinds but SNAPSHOT: no batch carries that message. The node passes it to the core after it has received a
-snapshot."""
+"""Message kinds by number, except SNAPSHOT, which no batch carries. The node passes that message to the core after
+receiving a snapshot.
+"""
 
 _new: Final = tuple.__new__
 _pack_head: Final = HEAD.pack
@@ -57,9 +58,9 @@ _unpack_length: Final = LENGTH.unpack_from
 
 
 def pack_message(message: Message, encoded: EntryHeaders, *, in_parts: bool = False) -> bytes:
-    """Return the message without its sender and receiver, which its stream has. `in_parts` leaves long entries out.
+    """Pack a message without sender and receiver, which the stream implies. `in_parts` omits large entries.
 
-    Reads the headers of entries from `encoded`, and adds new ones to it.
+    `encoded` caches entry headers and is updated in place.
     """
     head = _pack_head(
         message.kind,
@@ -82,19 +83,19 @@ def pack_message(message: Message, encoded: EntryHeaders, *, in_parts: bool = Fa
 
 
 def pack_batch(messages: list[bytes]) -> bytes:
-    """Return the content of one gRPC message with these packed messages."""
+    """Join packed messages into the payload of one gRPC message."""
     return b"".join([MARK, *messages])
 
 
 def is_packed(batch: bytes) -> bool:
-    """Return whether the content of a gRPC message is a packed batch, and no `Batch` of protobuf."""
+    """Return whether a gRPC message is a packed batch rather than a protobuf `Batch`."""
     return batch.startswith(MARK)
 
 
 def unpack_batch(batch: bytes, sender: int, receiver: int, long_entries: IncomingEntries) -> list[Message]:
-    """Return the messages of a packed batch, all checked. Raise `MalformedBatch` if one of them can't be read.
+    """Unpack and validate a batch's messages. Raise `MalformedBatch` if any is invalid.
 
-    `long_entries` are those of its stream.
+    `long_entries` holds the stream's reassembled large entries.
     """
     messages: list[Message] = []
     at = len(MARK)
@@ -126,7 +127,7 @@ def unknown_kind(number: int) -> MalformedBatch:
 
 
 def _end_within(batch: bytes, start: int, size_bytes: int) -> int:
-    """Return the end of a field. Raise `MalformedBatch` if the batch ends before it."""
+    """Return a field's end offset. Raise `MalformedBatch` if the batch is truncated."""
     end = start + size_bytes
     if end > len(batch):
         raise MalformedBatch(f"a batch of {len(batch)} bytes ends within a message")
@@ -141,7 +142,7 @@ def _decode_entry(kind: MessageKind, batch: bytes, start: int, end: int) -> Entr
 
 
 def _ensure_possible(message: Message) -> None:
-    """Raise `MalformedBatch` for a message that no member sends in any state."""
+    """Raise `MalformedBatch` for a message that no correct member could send."""
     kind = message.kind
     if (message.term == 0) != (kind in _WITHOUT_TERM):
         raise MalformedBatch(f"{kind.name} message with term {message.term}")

@@ -1,10 +1,10 @@
-"""The messages that wait to be sent on one stream.
+"""The send queue of one stream.
 
-Each is kept in its packed form. Invariants:
+Messages are stored in packed format. Invariants:
 
-- The number of messages and bytes is limited. A full queue rejects new messages, and never drops old ones.
-- Messages keep their order, because a follower rejects an append that leaves a gap.
-- No batch is long, however long an entry is: it is sent in parts, so that copying it does not block the event loop.
+- The message count and total size are bounded. A full queue rejects new messages and never drops old ones.
+- Messages stay in order, because a follower rejects an append that leaves a gap.
+- A large entry is sent in chunks if the peer supports them, so that copying it does not block the event loop.
 """
 
 from collections import deque
@@ -17,29 +17,29 @@ from meteora.transport.codec import LONG_ENTRY_BYTES, EntryHeaders, LongEntry, i
 from meteora.transport.packed import pack_message
 
 MAX_BATCH_BYTES: Final = LONG_ENTRY_BYTES
-"""Bytes of messages in one batch."""
+"""Maximum bytes of messages per batch. A single message may exceed it."""
 
 MAX_QUEUED_BYTES: Final = 32 * 1024 * 1024
-"""Bytes of entries that wait for one peer, without the last message: a quarter of a second at 1 Gbit/s."""
+"""Maximum queued entry bytes per peer, not counting the last message: a quarter of a second at 1 Gbit/s."""
 
 MAX_QUEUED_MESSAGES: Final = 4096
-"""Messages that wait for one stream: far above the core's window of appends in flight."""
+"""Maximum queued messages per stream, far above the core's window of in-flight appends."""
 
 
 class _Queued:
-    """A queued message with its long entries."""
+    """A queued message with its large entries."""
 
     __slots__ = ("long_entries", "original", "packed", "size_bytes")
 
     def __init__(self, message: Message, encoded: EntryHeaders, size_bytes: int) -> None:
         self.packed = pack_message(message, encoded, in_parts=True)
         self.long_entries = [LongEntry(entry, encoded) for entry in message.entries if is_long(entry)]
-        """Long entries that are not sent yet."""
+        """Large entries that have not been fully sent."""
         self.original = message if self.long_entries else None
         self.size_bytes = size_bytes
 
     def fill_in(self) -> None:
-        """Put the long entries back into the message, for a receiver that does not accept parts."""
+        """Inline the large entries in the message, for a receiver that does not support chunks."""
         if self.original is not None:
             self.packed, self.original = pack_message(self.original, {}), None
             self.long_entries.clear()
@@ -56,15 +56,15 @@ class OutgoingQueue:
 
     @property
     def is_empty(self) -> bool:
-        """Return whether no message waits."""
+        """Whether the queue is empty."""
         return not self._waiting
 
     def offer(self, message: Message, encoded: EntryHeaders) -> bool:
         """Add a message if there is space. Return whether it was added."""
         size_bytes = entries_bytes(message.entries)
-        # The last message may exceed the limit, as it may exceed the core's window, so that no message within that
-        # window is lost here. Messages without entries are not counted: losing one would make the core send a long
-        # entry again.
+        # The last message may exceed the limit, just as it may exceed the core's in-flight window, so no message within
+        # that window is dropped. Messages without entries are exempt from the byte limit, because losing one would make
+        # the core resend a large entry.
         if len(self._waiting) >= MAX_QUEUED_MESSAGES or (size_bytes and self._size_bytes >= MAX_QUEUED_BYTES):
             return False
         self._waiting.append(_Queued(message, encoded, size_bytes))
@@ -72,7 +72,7 @@ class OutgoingQueue:
         return True
 
     def take_part(self) -> peer_pb2.EntryPart | None:
-        """Remove and return the next part of a long entry; None if the next message has none left."""
+        """Remove and return the next chunk of a large entry, or None if the next message has none left."""
         if not self._waiting or not self._waiting[0].long_entries:
             return None
         queued = self._waiting[0]
@@ -82,10 +82,10 @@ class OutgoingQueue:
         return part
 
     def take(self, *, in_parts: bool = False) -> list[bytes]:
-        """Remove and return the messages for the next batch, up to `MAX_BATCH_BYTES`; none if the queue is empty.
+        """Remove and return the messages for the next batch, up to `MAX_BATCH_BYTES`.
 
-        With `in_parts`, a message with long entries waits until `take_part` has returned all of them. Otherwise, it is
-        a batch by itself.
+        With `in_parts`, a message with large entries stays queued until `take_part` has returned all their chunks.
+        Otherwise, that message forms its own batch.
         """
         messages: list[bytes] = []
         batch_bytes = 0

@@ -1,8 +1,8 @@
-"""The sending end of a snapshot: a channel of its own, so that no other message waits behind it.
+"""Snapshot sending, over a dedicated channel so that it does not delay other messages.
 
-The receiver answers each chunk with the next position that it wants. Up to `WINDOW_CHUNKS` are in transit at a time, so
-that neither end waits for the link. If an answer differs from the position after that chunk, the chunks in transit are
-lost, and sending continues from the answer.
+The receiver acknowledges each chunk with the next position it expects. Up to `WINDOW_CHUNKS` chunks are in flight, to
+keep the link busy. If an acknowledgement has an unexpected position, the in-flight chunks count as lost, and sending
+resumes from the receiver's position.
 """
 
 import asyncio
@@ -25,13 +25,13 @@ from meteora.transport.interface import (
 )
 
 WINDOW_CHUNKS = 8
-"""Chunks without an answer: with 256 KiB each, as much as a link of 1 Gbit/s and 16 ms holds."""
+"""Maximum unacknowledged chunks. At 256 KiB each, this is the bandwidth-delay product of 1 Gbit/s and 16 ms."""
 
 ANSWER_TIMEOUT_SECONDS = 30.0
-"""Seconds for one answer: the receiver may first have to fsync a whole table on a slow disk."""
+"""Timeout for one acknowledgement. The receiver may first have to fsync a whole table on a slow disk."""
 
 PROGRESS_SECONDS = 5.0
-"""Seconds between log lines about one snapshot."""
+"""Seconds between progress log lines for a snapshot transfer."""
 
 SnapshotCall = grpc.aio.StreamStreamCall[peer_pb2.SnapshotPart, peer_pb2.SnapshotWanted]
 
@@ -41,7 +41,7 @@ _log = get_logger("transport")
 async def send_snapshot(
     dialler: Dialler, identity: Identity, peer: int, address: str, snapshot: OutgoingSnapshot
 ) -> None:
-    """Send a snapshot to the peer at this address. Raise `SnapshotNotSent` or its subclass `SnapshotUnusable`."""
+    """Send a snapshot to a peer. On failure, raise `SnapshotNotSent` or its subclass `SnapshotUnusable`."""
     async with dialler.open_channel(address) as channel:
         metadata = (
             (INSTANCE_METADATA_KEY, str(identity.instance_id)),
@@ -53,14 +53,14 @@ async def send_snapshot(
 
 
 async def send_over(call: SnapshotCall, identity: Identity, peer: int, snapshot: OutgoingSnapshot) -> None:
-    """Send a snapshot over this call, and end the call. Raise as `send_snapshot`."""
+    """Send a snapshot over `call`, then close the call. Errors are the same as for `send_snapshot`."""
     try:
         await call.write(peer_pb2.SnapshotPart(offer=_offer(identity, peer, snapshot)))
         await _Sending(call, peer, snapshot).run()
     except TimeoutError:
         raise SnapshotNotSent(f"node {peer} gave no answer for {ANSWER_TIMEOUT_SECONDS:g} s") from None
     except (grpc.aio.AioRpcError, asyncio.InvalidStateError) as error:
-        # The status of the call says more.
+        # The call's status is more informative than the exception.
         raise SnapshotNotSent(f"node {peer} ended the transfer: {await call.details() or await call.code()}") from error
     finally:
         call.cancel()
@@ -87,7 +87,7 @@ class _Sending:
         self._next: SnapshotPosition | None = None
         """The next position to send; None at the end."""
         self._expected: deque[SnapshotPosition] = deque()
-        """The expected answers to the chunks in transit."""
+        """The positions expected in the acknowledgements of the in-flight chunks."""
         self._sent_bytes = 0
         self._told_at = asyncio.get_running_loop().time()
 
@@ -118,7 +118,7 @@ class _Sending:
         self._tell_progress()
 
     async def _start_over(self, wanted: peer_pb2.SnapshotWanted) -> peer_pb2.SnapshotWanted:
-        """Wait until all chunks in transit are answered, and continue from the last answer."""
+        """Wait for all in-flight chunks to be acknowledged, and resume from the last reported position."""
         while self._expected:
             self._expected.popleft()
             wanted = await self._answer()

@@ -1,4 +1,4 @@
-"""Calls to gRPC servers. `call` makes each call of the Python clients and of the nodes, without grpcio.
+"""The gRPC client. `call` implements calls for the Python clients and for nodes, without grpcio.
 
-`channel` adapts it to grpcio's generated stubs, for nodes only.
+`channel` adapts `call` to grpcio's generated stubs, and is used only by nodes.
 """

@@ -1,7 +1,8 @@
-"""One gRPC call on an HTTP/2 connection, for both Python clients and for nodes. Only `ClientCall.read` waits.
+"""A gRPC call over HTTP/2, used by both Python clients and by nodes. Only `ClientCall.read` is async.
 
-Rule: a call ends with the status that the server sent. Without one, it ends with gRPC's code for the HTTP status or the
-reset, or as UNAVAILABLE if the connection failed. The failure says whether the server can have seen the request.
+Rule: a call ends with the status that the server sent. Without a status, the HTTP status or reset code is mapped to a
+gRPC code, and a connection failure becomes UNAVAILABLE. Each failure records whether the server may have received the
+request.
 """
 
 import sys
@@ -21,16 +22,16 @@ from meteora.rpc.wire.metadata import Metadatum, decode_metadata
 from meteora.rpc.wire.status import MAX_DETAILS_CHARACTERS, CallFailed, StatusCode
 
 TIMEOUT_STEP_SECONDS: Final = 0.1
-"""Time-outs are rounded up to a multiple of this. Nodes cache headers by their bytes, so equal headers are cheaper."""
+"""Timeouts are rounded up to a multiple of this. Nodes cache header blocks, so identical headers are cheaper."""
 
 NO_ANSWER: Final = "no answer in time"
 STILL_ARRIVING: Final = "no answer in time, while responses were still arriving"
 
 _ANY_BYTES: Final = (1 << 32) - 1
-"""The longest message that a prefix can announce."""
+"""The largest message size that the length prefix can encode."""
 
 _LONG_BYTES: Final = 64 << 10
-"""Length from which a message is sent without a copy behind its prefix."""
+"""Message size in bytes from which the prefix is sent separately, to avoid copying the message."""
 
 _USER_AGENT: Final = f"meteora/{__version__} python/{sys.version_info.major}.{sys.version_info.minor}".encode()
 
@@ -46,7 +47,7 @@ _OF_HTTP: Final = {
     b"503": StatusCode.UNAVAILABLE,
     b"504": StatusCode.UNAVAILABLE,
 }
-"""The meaning of HTTP's own codes where no gRPC server has answered; any other one is UNKNOWN."""
+"""gRPC codes by HTTP status, for responses without a gRPC status. Other statuses map to UNKNOWN."""
 
 _OF_RESET: Final[dict[int, StatusCode]] = {
     ErrorCode.REFUSED_STREAM: StatusCode.UNAVAILABLE,
@@ -54,13 +55,14 @@ _OF_RESET: Final[dict[int, StatusCode]] = {
     ErrorCode.ENHANCE_YOUR_CALM: StatusCode.RESOURCE_EXHAUSTED,
     ErrorCode.INADEQUATE_SECURITY: StatusCode.PERMISSION_DENIED,
 }
-"""gRPC's codes for a reset stream; all others mean INTERNAL."""
+"""gRPC codes by RST_STREAM error code. Other error codes map to INTERNAL."""
 
 
 class ClientCall:
-    """One call of any kind of method. Messages are bytes.
+    """A unary or streaming call whose messages are bytes.
 
-    The owner awaits `read`, or polls `take` when `tell` reports progress. It ends each call with `cancel`.
+    The caller either awaits `read`, or registers a callback with `tell` and polls `take`. The caller must always finish
+    with `cancel`.
     """
 
     __slots__ = ("_reader", "_rejection", "connection", "stream")
@@ -74,20 +76,21 @@ class ClientCall:
         has_more: bool = False,
         max_message_bytes: int = _ANY_BYTES,
     ) -> None:
-        """Send encoded `headers` and the first message, if any. Raise `StreamEnded` if the connection takes no call.
+        """Send encoded `headers` and the first message, if any. Raise `StreamEnded` if no stream can be opened.
 
-        `has_more`: other messages may follow, by `send`. A response above `max_message_bytes` fails the call.
+        Set `has_more` if more messages will be passed to `send`. A response larger than `max_message_bytes` fails the
+        call.
         """
         self.connection = connection
         self.stream = connection.request_encoded(headers)
         self._reader = MessageReader(self.stream.read, b"identity", max_message_bytes)
         self._rejection: CallFailed | None = None
-        """The reason why this end rejected a response."""
+        """The error with which the client rejected a response, if any."""
         if message is not None:
             self.send(message, has_more=has_more)
 
     def send(self, message: bytes, *, has_more: bool) -> None:
-        """Send a message, or queue it in `stream` until the server takes it. Do nothing if the call is over."""
+        """Send a message, or queue it until flow control allows. Do nothing if the call has finished."""
         if len(message) < _LONG_BYTES:
             self.stream.send(frame(message), is_end=not has_more)
         else:
@@ -95,17 +98,17 @@ class ClientCall:
             self.stream.send(message, is_end=not has_more)
 
     def tell(self, on_progress: Callable[[], object]) -> None:
-        """Call `on_progress` whenever data has arrived, and when no more will."""
+        """Register `on_progress` to be called when data arrives and when the stream ends."""
         self.stream.on_received = self.stream.on_ended = on_progress
 
     @property
     def is_over(self) -> bool:
-        """Return whether no more data will arrive, or be accepted."""
+        """Whether the response has ended or been rejected."""
         return self.stream.is_remote_done or self.stream.ending is not None or self._rejection is not None
 
     @property
     def is_sent(self) -> bool:
-        """Return whether the server can have seen the whole request."""
+        """Whether the server may have received the whole request."""
         stream = self.stream
         is_seen = stream.id <= self.connection.last_seen_id
         is_refused = stream.ending is not None and stream.ending.code == ErrorCode.REFUSED_STREAM
@@ -113,22 +116,22 @@ class ClientCall:
 
     @property
     def announced_bytes(self) -> int:
-        """Return the length of the message that `take` has found incomplete; 0 if it is unknown."""
+        """The declared size of the partial message that `take` has seen, or 0 if unknown."""
         return self._reader.announced_bytes
 
     @property
     def received_bytes(self) -> int:
-        """Return a count that changes whenever bytes of a response arrive."""
+        """A counter that changes whenever response bytes arrive."""
         return self.stream.body_bytes + self.connection.partial_frame.bytes_of(self.stream.id)
 
     def gather(self) -> bool:
-        """Read all data that has arrived. Return whether the call is over."""
+        """Consume all received data. Return whether the call has finished."""
         while self.stream.has_received:
             self._reader.feed(self.stream.take())
         return self.is_over
 
     def take(self) -> bytes | None:
-        """Return the next message if it is complete, and read no more data than that."""
+        """Return the next complete message, or None. Consume only the chunks needed for it."""
         if self._rejection is not None:
             return None
         try:
@@ -142,7 +145,7 @@ class ClientCall:
         return message
 
     async def read(self) -> bytes | None:
-        """Wait for the next message. Return None when the call is over: `failure` then says how it ended."""
+        """Wait for the next message. Return None once the call has finished, and see `failure` for its status."""
         while (message := self.take()) is None and not self.is_over:
             with suppress(StreamEnded):
                 self._reader.feed(await self.stream.read() or b"")
@@ -184,20 +187,20 @@ class ClientCall:
         return CallFailed(code, details, is_sent=ending is None or self.is_sent, is_cut=ending is not None)
 
     def give_up(self, reason: str = NO_ANSWER) -> CallFailed:
-        """Cancel a call without an answer in time, and return its failure."""
-        # Computed before the cancellation, after which the server gets no more of the request.
+        """Cancel a call that has timed out, and return its failure."""
+        # Read `is_sent` first, because cancelling discards the unsent part of the request.
         failure = CallFailed(StatusCode.DEADLINE_EXCEEDED, reason, is_sent=self.is_sent)
         self.cancel()
         return failure
 
     def cancel(self) -> None:
-        """Cancel the call unless it is over at both ends."""
+        """Cancel the call, unless both sides have already finished."""
         self.stream.on_received = self.stream.on_ended = None
         self.stream.reset(ErrorCode.CANCEL, "cancelled by the client")
 
 
 def _metadata_in(headers: Headers) -> tuple[Metadatum, ...]:
-    """Return the metadata among the headers; none if the server sent malformed ones."""
+    """Extract the metadata from the headers. Return an empty tuple if it is malformed."""
     try:
         return decode_metadata(each for each in headers if each[0] not in (b":status", b"grpc-status", b"grpc-message"))
     except (CallFailed, UnicodeDecodeError):
@@ -213,7 +216,7 @@ def request_headers(
     *,
     cluster_id: int = 0,
 ) -> bytes:
-    """Return the encoded headers of a call. Others can follow them."""
+    """Return a call's encoded headers. More encoded headers can be appended."""
     steps = None if timeout_seconds is None else ceil(timeout_seconds / TIMEOUT_STEP_SECONDS)
     headers = _headers_without_token(scheme, authority, path, steps, cluster_id)
     return headers + encode_headers([(b"authorization", f"Bearer {token}".encode())]) if token else headers

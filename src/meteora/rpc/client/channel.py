@@ -1,6 +1,6 @@
-"""An adapter from grpcio's generated stubs to `ClientCall`: a channel to one server.
+"""A channel to one server that adapts grpcio's generated stubs to `ClientCall`.
 
-Rule: callers can use it as grpcio's own, as far as its methods go. Failures raise `grpc.aio.AioRpcError`.
+Rule: the methods it implements are drop-in replacements for grpcio's. Failures raise `grpc.aio.AioRpcError`.
 """
 
 import asyncio
@@ -22,10 +22,9 @@ _Metadata = Iterable[tuple[str, MetadataValue]]
 
 
 class Http2Channel:
-    """Calls to one server, over one connection that is made at the first call.
+    """A channel to one server. Its single connection is opened by the first call.
 
-    `dial` makes the connection, or raises `ConnectionError` with the reason. `max_message_bytes` is the longest
-    response that the channel accepts.
+    `dial` opens the connection or raises `ConnectionError`. `max_message_bytes` is the maximum response size.
     """
 
     def __init__(
@@ -46,14 +45,14 @@ class Http2Channel:
         await self.close()
 
     async def close(self) -> None:
-        """End the connection, and all calls on it."""
+        """Close the connection and abort all of its calls."""
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.abort()
             await connection.closed
 
     async def connected(self) -> ClientConnection:
-        """Return the connection. Raise `ConnectionError`."""
+        """Return the connection, opening it if necessary. Raise `ConnectionError` on failure."""
         async with self._dialling:
             if self._connection is None:
                 self._connection = await self._dial()
@@ -66,7 +65,7 @@ class Http2Channel:
         response_deserializer: Callable[[bytes], Any],
         _registered_method: bool | None = None,
     ) -> Callable[..., Coroutine[Any, Any, Any]]:
-        """Return a callable for a method, as `grpc.aio.Channel`."""
+        """Return a callable for a unary method, like `grpc.aio.Channel.unary_unary`."""
 
         async def call(request: Any, *, timeout: float | None = None, metadata: _Metadata = ()) -> Any:  # noqa: ASYNC109  grpcio's
             try:
@@ -85,7 +84,7 @@ class Http2Channel:
         response_deserializer: Callable[[bytes], Any],
         _registered_method: bool | None = None,
     ) -> Callable[..., "StreamCall"]:
-        """Return a function that begins a call with streams in both directions, as `grpc.aio.Channel`."""
+        """Return a callable for a bidirectional streaming method, like `grpc.aio.Channel.stream_stream`."""
 
         def call(*, metadata: _Metadata = ()) -> StreamCall:
             return StreamCall(partial(self._begin, method, metadata), request_serializer, response_deserializer)
@@ -95,10 +94,10 @@ class Http2Channel:
     async def _begin(
         self, path: str, metadata: _Metadata, message: bytes | None = None, timeout_seconds: float | None = None
     ) -> ClientCall:
-        """Begin a call with its only request, or without one for a stream. Raise `AioRpcError`."""
+        """Start a unary call, or a streaming call if `message` is None. Raise `AioRpcError` on failure."""
         fields = encode_metadata(metadata)
         if timeout_seconds is not None:
-            # Not rounded up as a client's: a peer that answers just before its deadline must still be heard.
+            # Don't round up as clients do: a response sent just before the peer's deadline must arrive in time.
             fields.append((b"grpc-timeout", format_timeout(timeout_seconds)))
         try:
             connection = await self.connected()
@@ -109,7 +108,7 @@ class Http2Channel:
 
 
 async def _only_response(call: ClientCall) -> bytes:
-    """Return the response of a unary call, and end the call. Raise `AioRpcError`."""
+    """Return the response of a unary call and close the call. Raise `AioRpcError` on failure."""
     try:
         response = await call.read()
         has_more = await call.read() is not None
@@ -123,7 +122,7 @@ async def _only_response(call: ClientCall) -> bytes:
 
 
 class StreamCall:
-    """A call with streams in both directions: the used part of `grpc.aio.StreamStreamCall`."""
+    """A bidirectional streaming call: the subset of `grpc.aio.StreamStreamCall` that Meteora uses."""
 
     def __init__(
         self,
@@ -138,7 +137,7 @@ class StreamCall:
         self._error: grpc.aio.AioRpcError | None = None
 
     async def write(self, message: Any) -> None:
-        """Send a message; wait while the other end has too many to read. Raise `AioRpcError` if the call has ended."""
+        """Send a message, waiting for flow control. Raise `AioRpcError` if the call has ended."""
         call = await self._begun()
         call.send(self._serialize(message), has_more=True)
         with suppress(StreamEnded):
@@ -156,11 +155,11 @@ class StreamCall:
         return grpc.aio.EOF
 
     async def code(self) -> grpc.StatusCode | None:
-        """Return the status; None before the end."""
+        """Return the status code that `read` or `write` has raised, or None if neither has raised."""
         return None if self._error is None else self._error.code()
 
     async def details(self) -> str:
-        """Return the message of the status; empty if there is none."""
+        """Return the status message, or an empty string if there is none."""
         return "" if self._error is None else self._error.details() or ""
 
     def cancel(self) -> None:

@@ -1,11 +1,11 @@
-"""The gRPC host: serves coroutines on Meteora's own HTTP/2, many times as fast as grpcio's server.
+"""The gRPC server. It runs coroutines on Meteora's own HTTP/2, many times faster than grpcio's server.
 
-`application` finds the method of a call. `serving` runs its handler in a task, with a `ServerCall`. `fast_path` runs
-the handlers of the most frequent methods by a `driver`, without a task, and `duplex_call` those of the most
-frequent streams. `running` has the calls in progress, and `admission` limits their memory. `server` connects all this
-with `meteora.http2`. `json` serves calls by plain HTTP.
+`application` routes a call to its method. `serving` runs the handler in a task, with a `ServerCall`. `fast_path` and
+`duplex_call` use a `driver` to run the most frequent unary and streaming calls without a task. `running` tracks the
+calls in progress, and `admission` limits their memory. `server` connects these modules to `meteora.http2`. `json`
+serves calls over plain HTTP.
 
-Rule: a handler ends its call with an error by raising `CallFailed`.
+Rule: a handler fails its call by raising `CallFailed`.
 """
 
 from meteora.http2 import Bounds

@@ -1,6 +1,6 @@
-"""The memory of long messages whose calls are running: a request that would exceed the limit is rejected.
+"""Admission control that limits the total memory of large requests in progress.
 
-A message stays in memory until its call is answered, that is, as long as the node waits for others.
+A request stays in memory until its response is sent, including while the node waits for its peers.
 """
 
 from collections import Counter
@@ -11,14 +11,14 @@ from meteora.fairness import Client, is_admitted
 from meteora.rpc.wire.status import CallFailed, StatusCode
 
 LONG_BYTES: Final = 4 << 10
-"""Shorter messages are not counted: the limit of requests bounds their memory."""
+"""Messages up to this size are not counted, because the concurrent request limit bounds their memory."""
 
 MAX_BYTES: Final = 128 << 20
-"""Bytes of all running calls of a server. The messages are in memory twice: encoded and decoded."""
+"""Limit on the total bytes of a server's large requests. Each is in memory twice: encoded and decoded."""
 
 
 class Admission:
-    """The counter of one server. Rejected calls get `refusal_metadata` after the status."""
+    """One server's accounting of large requests. Rejected calls get `refusal_metadata` as trailers."""
 
     def __init__(self, refusal_metadata: Sequence[tuple[str, str]]) -> None:
         self._refusal_metadata = refusal_metadata
@@ -26,7 +26,7 @@ class Admission:
         self._held: Counter[Client] = Counter()
 
     def enter(self, count: int, client: Client = None) -> int:
-        """Count a message. Return the number for `leave`. Raise `CallFailed` if it would exceed the limit."""
+        """Admit a message and return the byte count to pass to `leave`. Raise `CallFailed` if over the limit."""
         if count <= LONG_BYTES:
             return 0
         if not is_admitted(MAX_BYTES, self.bytes + count, self._held[client]):
@@ -37,7 +37,7 @@ class Admission:
         return count
 
     def leave(self, count: int, client: Client = None) -> None:
-        """Subtract the message of an answered call."""
+        """Release the bytes of a finished call."""
         self.bytes -= count
         self._held[client] -= count
         if not self._held[client]:

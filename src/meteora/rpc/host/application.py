@@ -1,7 +1,7 @@
-"""Finds the method of a request, or rejects the request.
+"""Routing of requests to gRPC methods.
 
-Rule: requests that are not gRPC's get a plain HTTP response, others a gRPC status. The connection stays open either
-way.
+Rule: a non-gRPC request is rejected with a plain HTTP response, and a gRPC request with a gRPC status. The connection
+stays open in both cases.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -22,13 +22,13 @@ from meteora.rpc.wire.metadata import encode_metadata
 from meteora.rpc.wire.status import CallFailed, StatusCode, number_of, status_headers
 
 RefusalCode = Callable[[str, Mapping[bytes, bytes]], grpc.StatusCode]
-"""Takes the path and the metadata of a call beyond a limit, and returns its status."""
+"""Function that returns the status code for a call rejected by a limit, given the call's path and metadata."""
 
 _TEXT: Final = (b"content-type", b"text/plain; charset=utf-8")
 
 
 class Application:
-    """Serves the registered methods. `max_message_bytes` is the longest request, compressed or not."""
+    """The registered methods and their routes. `max_message_bytes` limits requests, compressed or not."""
 
     def __init__(
         self,
@@ -37,7 +37,10 @@ class Application:
         reserved_services: Collection[str] = (),
         refusal_metadata: Sequence[tuple[str, str]] = (),
     ) -> None:
-        """Requests for `reserved_services` are served beyond the limit; others are rejected with `refusal_metadata`."""
+        """Create an application with no methods.
+
+        `reserved_services` have a separate request limit. Calls rejected by a limit get `refusal_metadata`.
+        """
         self._reserved = frozenset(reserved_services)
         self._refusal_headers = encode_metadata(refusal_metadata)
         self.running = Running(max_message_bytes, refusal_metadata)
@@ -46,29 +49,29 @@ class Application:
         self._duplex: dict[str, DuplexHandler] = {}
         self.refusal_code: RefusalCode = lambda *_: grpc.StatusCode.RESOURCE_EXHAUSTED
         self.route_other: Callable[[Headers], Route] | None = None
-        """Returns the route of a request that is not gRPC's. Without it, such requests are rejected."""
+        """Router for non-gRPC requests. If None, such requests are rejected."""
 
     @property
     def methods(self) -> Mapping[str, Method]:
-        """Return the registered methods by path."""
+        """The registered methods, by path."""
         return self._methods
 
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Handler]) -> None:
-        """Register the methods of a service, as `grpc.aio.Server`."""
+        """Register a service's methods, like the `grpc.aio.Server` method of the same name."""
         self._methods.update(methods_of(service_name, method_handlers))
 
     def add_fast_methods(self, service_name: str, methods: Mapping[str, FastHandler]) -> None:
-        """Give registered methods a fast path."""
+        """Add fast-path handlers for registered methods."""
         for name, fast in methods.items():
             path = f"/{service_name}/{name}"
             self._fast[path] = FastRoute(self._methods[path], fast, self.running)
 
     def add_duplex_methods(self, service_name: str, methods: Mapping[str, DuplexHandler]) -> None:
-        """Serve registered methods with two streams without a task."""
+        """Add handlers that serve registered bidirectional streaming methods without a task."""
         self._duplex.update({f"/{service_name}/{name}": handler for name, handler in methods.items()})
 
     def route(self, request: Headers) -> Route:
-        """Return the route of a request by its headers, for an `Endpoint`."""
+        """Return the route for a request's headers. This is the `Endpoint` callback."""
         fields = dict(request)
         is_call = fields[b":method"] == b"POST" and _is_grpc(fields.get(b"content-type", b""))
         if not is_call and self.route_other is not None:
@@ -86,7 +89,7 @@ class Application:
         return Route(partial(self._serve, path), whole, partial(self._refuse, path), is_reserved)
 
     def _refuse(self, path: str, stream: ServerStream, reason: str) -> None:
-        """Reject a call of which nothing was done."""
+        """Reject a call whose processing has not started."""
         code = number_of(self.refusal_code(path, stream.known.fields))
         if path in self._methods and not stream.is_opened:
             counts = self._methods[path].counts
@@ -108,7 +111,7 @@ class Application:
         self.running.serve(stream, serve(call))
 
     def _find(self, path: str) -> Method:
-        """Return the method at a path. Raise `CallFailed` if there is none, in the words of etcd and of Go's gRPC."""
+        """Return the method at a path. If there is none, raise `CallFailed` with grpc-go's error text."""
         if self.running.is_stopping:
             raise stopping()
         if path in self._methods:
@@ -120,13 +123,13 @@ class Application:
 
 
 def _is_grpc(content_type: bytes) -> bool:
-    """Return whether a content type is application/grpc, in any case, with or without parameters or an encoding."""
+    """Return whether a content type is application/grpc, ignoring case, parameters and any `+` suffix."""
     essence = content_type.partition(b";")[0].strip().lower()
     return essence == b"application/grpc" or essence.startswith(b"application/grpc+")
 
 
 def _refusal(status: int, reason: str, *headers: Header) -> Route:
-    """Return a route that rejects a request that is not gRPC's."""
+    """Return a route that rejects a non-gRPC request."""
     block = encode_headers([(b":status", b"%d" % status), _TEXT, *headers])
     text = f"{reason}\n".encode()
 

@@ -1,11 +1,11 @@
-"""One call: its response, its deadline, its end.
+"""The server side of a call: response, deadline and completion.
 
 Invariants:
 
-- The status is sent once, and last, unless the client has disconnected.
-- Interrupting a call cancels its handler, and drops the handler's response. A call is interrupted by its deadline, or
-  by a server that stops. If the client disconnects, the stream cancels the task.
-- A handler that sends messages waits while the client does not read. The server keeps at most one message per call.
+- The status is sent exactly once and last, unless the client has disconnected.
+- Interrupting a call cancels its handler and discards the handler's response. Deadlines and server shutdown interrupt
+  calls. If the client disconnects, the stream cancels the task.
+- A streaming handler blocks while the client is not reading. The server buffers at most one write per call.
 """
 
 import asyncio
@@ -37,7 +37,7 @@ from meteora.rpc.wire.status import OK, CallFailed, StatusCode, number_of, statu
 _START_HEADERS: Final[Headers] = [(b":status", b"200"), (b"content-type", b"application/grpc")]
 
 START: Final = encode_headers(_START_HEADERS)
-"""Encoded start of each response with messages."""
+"""The encoded initial headers of every response that has messages."""
 
 TRAILERS_OK: Final = encode_headers(status_headers(OK, ""))
 
@@ -47,7 +47,7 @@ _log = get_logger("rpc")
 
 
 class ServerCall:
-    """One call of a method, from the headers of its request to the trailers of its response."""
+    """A server-side call, from the request headers to the response trailers."""
 
     __slots__ = (
         "_admission",
@@ -105,7 +105,7 @@ class ServerCall:
 
     @property
     def reader(self) -> MessageReader:
-        """Return the reader of the request's messages."""
+        """The reader for the request's messages."""
         if self._reader is None:
             encoding = self.metadata.get(b"grpc-encoding") or b"identity"
             self._reader = MessageReader(self._read, encoding, self.max_message_bytes, self.stream.keep)
@@ -119,7 +119,7 @@ class ServerCall:
             raise asyncio.CancelledError from None
 
     def invocation_metadata(self) -> tuple[Metadatum, ...]:
-        """Return the client's metadata as text. Raise `CallFailed` if they are malformed."""
+        """Return the client's decoded metadata. Raise `CallFailed` if it is malformed."""
         return decode_metadata(self._headers)
 
     def peer(self) -> str:
@@ -127,16 +127,16 @@ class ServerCall:
         return peer_text(self.stream.peer)
 
     def called_host(self) -> str:
-        """Return the host that the client has called, without port and brackets; empty if it has named none."""
+        """Return the requested host without port and brackets, or an empty string if the client sent none."""
         authority = (self.metadata.get(AUTHORITY) or self.metadata.get(b"host") or b"").decode("latin-1")
         return re.sub(r":\d*$", "", authority).strip("[]")
 
     def time_remaining(self) -> float | None:
-        """Return the seconds until the deadline, 0 after it; None without a deadline."""
+        """Return the seconds until the deadline (at least 0), or None if there is no deadline."""
         return None if self._deadline is None else max(self._deadline - self._loop.time(), 0.0)
 
     def begin(self) -> None:
-        """Register the call. Runs first, in the task of the call. Raise `CallFailed` if the deadline is malformed."""
+        """Register the call as the first step of its task. Raise `CallFailed` for a malformed or zero timeout."""
         self.task = asyncio.current_task(self._loop)
         self._running.add(self)
         self._measure()
@@ -144,9 +144,9 @@ class ServerCall:
             self._limit_time()
 
     async def read_only(self) -> bytes:
-        """Return the one message of the request, which stays in memory until the call is answered.
+        """Return the single request message, which stays in memory until the call finishes.
 
-        Raise `CallFailed` if there is another one. One that comes later interrupts the call.
+        Raise `CallFailed` if there is a second message. A second message that arrives later interrupts the call.
         """
         message = await self.reader.read_only()
         if FROM_ARRIVAL in self.metadata:
@@ -165,7 +165,7 @@ class ServerCall:
             self.interrupt(TooManyMessages())
 
     def admit(self, count: int) -> None:
-        """Replace the memory that is counted for the request. Raise `CallFailed` if it would exceed the limit."""
+        """Set the bytes charged for the request to `count`. Raise `CallFailed` if that exceeds the limit."""
         self._release_memory()
         self._admitted_bytes = self._admission.enter(count, self.stream.peer)
 
@@ -200,7 +200,7 @@ class ServerCall:
     # The response
 
     async def write(self, response: Any) -> None:
-        """Send a message; wait while the client has too many to read."""
+        """Send a message, waiting for flow control."""
         await self._send(self.method.serialize(response))
 
     async def _send(self, message: bytes | Parts | Messages) -> None:
@@ -213,10 +213,10 @@ class ServerCall:
         except StreamEnded:
             raise asyncio.CancelledError from None
 
-    # The end
+    # Completion
 
     async def answer(self, response: Any) -> None:
-        """Send the only response, unless the call is interrupted, and end the call."""
+        """Send the unary response, unless the call was interrupted, and finish the call."""
         if self._interruption is None:
             message = self.method.serialize(response)
             if isinstance(message, bytes):
@@ -235,24 +235,24 @@ class ServerCall:
         raise aborted(code, details, metadata)
 
     def set_code(self, code: grpc.StatusCode) -> NoReturn:
-        """Raise `CallFailed`. Only generated servicers call this, for a method that their subclass leaves out."""
+        """Raise `CallFailed`. Only generated servicers call this, for unimplemented methods."""
         raise aborted(code, "Method not implemented!")
 
     def finish(self) -> None:
-        """End the call with OK, or with the reason of its interruption."""
+        """Finish the call with OK, or with the interruption's status."""
         if self._interruption is None:
             self._end(OK, "", [])
             return
         if self.task is not None:
-            # This class requested the cancellation, and it is complete, so the task continues.
+            # `interrupt` requested this cancellation and it has been handled, so the task continues.
             self.task.uncancel()
         self._end(self._interruption.code, self._interruption.details, trailers_of(self._interruption))
 
     def fail(self, error: BaseException) -> bool:
-        """End the call after an error. Return False if the caller must raise it, because no client waits.
+        """Finish the call after an error. Return False if the error was not handled and must be re-raised.
 
-        This method does not raise it. An error with a traceback to a frame that holds the error would keep the whole
-        call, with its request, in memory until the next garbage collection.
+        Raising it here would create a reference cycle between the error and this frame. The cycle would keep the call
+        and its request in memory until the next garbage collection.
         """
         if self._has_ended or not isinstance(error, Exception | asyncio.CancelledError):
             return False
@@ -293,7 +293,7 @@ class ServerCall:
 
 
 def peer_text(client: tuple[str, int] | None) -> str:
-    """Return a client's address as gRPC writes it."""
+    """Format a client address as a gRPC peer string."""
     if client is None:
         return "unknown:"
     host, port = client
@@ -303,16 +303,16 @@ def peer_text(client: tuple[str, int] | None) -> str:
 
 
 def aborted(code: grpc.StatusCode, details: str, metadata: Metadata = ()) -> CallFailed:
-    """Return the error that ends a call with one of grpcio's codes."""
+    """Return a `CallFailed` for a grpcio status code."""
     return CallFailed(StatusCode(number_of(code)), details, metadata)
 
 
 def failure_of(error: BaseException, path: str) -> CallFailed:
-    """Return the status for an error of the handler at `path`, and log an unexpected one. Call it in `except`."""
+    """Convert a handler's exception to a status, and log it if unexpected. Call this in an `except` block."""
     if isinstance(error, CallFailed):
         return error
     if isinstance(error, asyncio.CancelledError):
-        # The handler awaited a future that another task has cancelled. Without an answer, the client would wait on.
+        # The handler awaited a future that another task cancelled. Without a response, the client would hang.
         return CallFailed(StatusCode.CANCELLED, "the call was cancelled by the server")
     _log.exception("handler failed", method=path)
     return CallFailed(StatusCode.UNKNOWN, f"Unexpected {type(error)}: {error}")
@@ -337,5 +337,5 @@ def send_message(stream: ServerStream, message: bytes | Parts | Messages) -> int
 
 
 def send_status(stream: ServerStream, headers: Headers) -> None:
-    """Send a response that consists of a status only."""
+    """Send a trailers-only response."""
     stream.send_headers(encode_headers(_START_HEADERS + headers), is_end=True)

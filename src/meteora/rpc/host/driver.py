@@ -1,7 +1,7 @@
-"""Runs a coroutine without a task. With a task, a get costs twice the CPU.
+"""Execution of a coroutine without a task. A task would double the CPU cost of a get.
 
-Rule: such a coroutine awaits futures and `asyncio.sleep`, and uses nothing that needs the current task, such as
-`asyncio.timeout`, `asyncio.wait_for` and `TaskGroup`. For those, it starts a task and awaits it.
+Rule: such a coroutine may await futures and `asyncio.sleep`. It must not use anything that needs the current task, such
+as `asyncio.timeout`, `asyncio.wait_for` or `TaskGroup`. To use those, it must start a task and await that task.
 """
 
 import asyncio
@@ -12,16 +12,19 @@ _RETURNED: Final = object()
 
 
 class Driver:
-    """The driver of one coroutine, which handles its own errors and returns nothing."""
+    """The driver of one coroutine. The coroutine must handle its own errors and return nothing."""
 
     def __init__(self) -> None:
         self.awaited: asyncio.Future[Any] | None = None
-        """The future that the coroutine waits for; None while it runs, and after its end."""
+        """The future that the coroutine is awaiting, or None if it is running or has finished."""
         self._steps: Generator[Any, None, None] | None = None
         self._must_cancel = False
 
     def start(self, coroutine: Coroutine[Any, Any, None]) -> None:
-        """Run the coroutine until it first waits. Call it from a callback: a task would lend it its identity."""
+        """Run the coroutine until it first suspends.
+
+        Call this from a callback. Inside a task, the coroutine would see the caller's task as the current task.
+        """
         self._steps = coroutine.__await__()
         self._step(None)
 

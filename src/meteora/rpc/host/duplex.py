@@ -1,7 +1,7 @@
-"""The handler of a call with a stream in each direction, as an object that the host feeds and polls.
+"""The handler interface for bidirectional streaming calls: an object that the server feeds and polls.
 
-A node holds thousands of such calls, and some clients open one for each message. Tasks and generators would take most
-of their CPU and memory.
+A node holds thousands of such calls, and some clients open one per message. Tasks and generators would dominate their
+CPU and memory cost.
 """
 
 import asyncio
@@ -14,13 +14,13 @@ from meteora.rpc.wire.status import CallFailed
 
 
 class Call(Protocol):
-    """The part of a call that a `Duplex` uses, by gRPC or by plain HTTP."""
+    """The call interface that a `Duplex` uses, over gRPC or plain HTTP."""
 
     metadata: dict[bytes, bytes]
 
     @property
     def stream(self) -> Remote:
-        """The client's end."""
+        """The client's address and certificate."""
 
     def time_remaining(self) -> float | None:
         """Return the seconds until the deadline; None without one."""
@@ -30,33 +30,33 @@ class Call(Protocol):
 
 
 class Duplex:
-    """The handler of one call. The host calls `open` first, and `close` last. An error of any method ends the call."""
+    """A call's handler. The server calls `open` first and `close` last. Any exception fails the call."""
 
     def __init__(self) -> None:
         self.is_over = False
-        """Whether the call ends with OK, now that `respond` has no response."""
+        """Whether the call should finish with OK because there are no more responses."""
         self._woken: asyncio.Future[None] | None = None
 
     async def open(self) -> None:
         """Admit the call. It runs without a task: see `meteora.rpc.host.driver`."""
 
     def is_full(self) -> bool:
-        """Return whether the next request must wait until responses are taken."""
+        """Return whether the next request must wait until pending responses have been sent."""
         return False
 
     def take(self, message: Any) -> None:
-        """Process a request; None after the last one."""
+        """Process a request. `message` is None after the last request."""
         raise NotImplementedError
 
     def respond(self) -> bytes | Parts | Messages | None:
-        """Return the next response, or None if none is due. The host asks only when it has sent the one before."""
+        """Return the next response, or None if none is ready. Called only after the previous one was sent."""
         raise NotImplementedError
 
     def close(self, error: BaseException | None) -> None:
-        """Free all that the call holds. May raise the `CallFailed` that the client gets in place of `error`."""
+        """Release the call's resources. May raise a `CallFailed` to send to the client instead of `error`."""
 
     def wake(self, _: object = None) -> None:
-        """Let the host ask for responses again. Also serves as the callback of a future."""
+        """Make the server poll for responses again. This can be used as a future's done callback."""
         woken, self._woken = self._woken, None
         if woken is not None and not woken.done():
             woken.set_result(None)

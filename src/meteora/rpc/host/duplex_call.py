@@ -1,9 +1,9 @@
-"""Serves a `Duplex` by gRPC, without a task.
+"""The gRPC driver for a `Duplex`, which runs without a task.
 
 Rules:
 
-- Requests stay in the stream's window while the handler is full.
-- The server keeps at most one response of a call whose client does not read.
+- While the handler is full, requests stay unread in the stream, so flow control applies.
+- The server buffers at most one response per call if the client is not reading.
 """
 
 import asyncio
@@ -21,13 +21,13 @@ from meteora.rpc.wire.framing import MessageReader
 from meteora.rpc.wire.status import OK, CallFailed, StatusCode, status_headers
 
 FLUSH_BYTES: Final = 32 << 10
-"""Bytes of one turn that go to the socket at once. Else the responses to a crowd would all be in memory together."""
+"""Response bytes in one time slice that trigger a flush. Otherwise a large fan-out would be in memory all at once."""
 
 _CANCELLED: Final = StatusCode.CANCELLED.value
 
 
 class DuplexCall(DrivenCall):
-    """One call."""
+    """A bidirectional streaming call."""
 
     def __init__(self, method: Method, running: Running, stream: ServerStream) -> None:
         DrivenCall.__init__(self, stream)
@@ -40,18 +40,18 @@ class DuplexCall(DrivenCall):
         self._reader = MessageReader(stream.read, encoding, running.max_message_bytes, stream.keep)
 
     def time_remaining(self) -> float | None:
-        """Return the seconds until the deadline, 0 after it; None without a deadline."""
+        """Return the seconds until the deadline (at least 0), or None if there is no deadline."""
         return None if self._deadline is None else max(self._deadline - self._running.loop.time(), 0.0)
 
     async def serve(self, handler: DuplexHandler) -> None:
-        """Pass requests and responses until the call ends, and send its status."""
+        """Relay requests and responses until the call ends, then send its status."""
         stream = self.stream
         try:
             self._enter()
             duplex = handler(self)
             try:
                 await duplex.open()
-                # From here on, a client that leaves costs no exception.
+                # From here on, a client disconnect is handled without raising an exception.
                 stream.on_ended, stream.on_received = None, duplex.wake
                 while (woken := self._take_turn(duplex)) is not None:
                     await woken
@@ -59,7 +59,7 @@ class DuplexCall(DrivenCall):
                 duplex.close(error)
                 raise
             duplex.close(None if stream.ending is None else asyncio.CancelledError())
-        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001  each is answered
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001  converted to a status
             self._end(self._interruption or failure_of(error, self._method.path))
         else:
             self._end(self._interruption)
@@ -77,7 +77,7 @@ class DuplexCall(DrivenCall):
             self._timer = loop.call_later(seconds, self._expire)
 
     def _take_turn(self, duplex: Duplex) -> asyncio.Future[None] | None:
-        """Do the work that is due. Return the future of the next turn; None at the end of the call."""
+        """Run one time slice. Return the future to await before the next, or None if the call has ended."""
         loop, taken = self._running.loop, 0
         counts = self._method.counts
         flush_from = counts.sent_bytes + FLUSH_BYTES
@@ -111,7 +111,7 @@ class DuplexCall(DrivenCall):
         return message is not None
 
     def _send_responses(self, duplex: Duplex) -> bool:
-        """Send responses while the client takes them. Return whether there was any."""
+        """Send responses as far as flow control allows. Return whether any were sent."""
         stream, has_sent = self.stream, False
         while not stream.queue and stream.ending is None and self._interruption is None:
             response = duplex.respond()

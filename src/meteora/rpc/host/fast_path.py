@@ -1,6 +1,7 @@
-"""The fast path of a unary call: a `Driver` runs its handler, without a task and without a `ServerCall`.
+"""The unary fast path: a `Driver` runs the handler, without a task or a `ServerCall`.
 
-A request that is compressed, arrives in parts or comes by plain HTTP takes the method's ordinary handler instead.
+Requests that are compressed, large or slow to arrive, or that use plain HTTP, go to the method's regular handler
+instead.
 """
 
 import asyncio
@@ -20,23 +21,25 @@ from meteora.rpc.wire.parts import Parts
 from meteora.rpc.wire.status import CallFailed, StatusCode, status_headers
 
 TIMER_SECONDS: Final = 0.25
-"""Longest timeout in seconds that gets a timer, which ends the call on time. For longer ones, the handler itself ends
-the call: it knows the deadline, and the node checks it at each tick."""
+"""Longest timeout, in seconds, that is enforced with a timer. The handler enforces longer timeouts: it receives the
+timeout, and the node checks deadlines on every tick.
+"""
 
 _TIMEOUT: Final = b"grpc-timeout"
 
 FastHandler = Callable[[bytes, dict[bytes, bytes], float | None, Remote], Awaitable[bytes | Parts]]
-"""Takes the encoded request, its headers, the client's timeout in seconds (None: no limit), and its connection.
-Returns the encoded response, or raises `CallFailed`."""
+"""A fast-path handler. It receives the encoded request, the headers, the timeout in seconds (or None) and the
+connection. It returns the encoded response or raises `CallFailed`.
+"""
 
 
 def size_of(response: bytes | Parts) -> int:
-    """Return the bytes of an encoded response."""
+    """Return the size of an encoded response in bytes."""
     return len(response) if isinstance(response, bytes) else sum(map(len, response))
 
 
 class FastRoute:
-    """The calls of one method on the fast path."""
+    """The fast-path route of one method."""
 
     def __init__(self, method: Method, handler: FastHandler, running: Running) -> None:
         self.path = method.path
@@ -45,7 +48,7 @@ class FastRoute:
         self.running = running
 
     def take(self, stream: ServerStream, body: bytes) -> bool:
-        """Begin a call whose request is complete. Return False, without any effect, to leave it to a task."""
+        """Start a call whose request is complete. Return False, without side effects, to fall back to a task."""
         message = whole_message(body, self.running.max_message_bytes)
         if message is None or self.running.is_stopping:
             return False
@@ -92,7 +95,7 @@ class FastCall(DrivenCall):
         try:
             timeout_seconds = self._enter(len(message))
             response = await route.handler(message, stream.known.fields, timeout_seconds, stream.server_connection)
-        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001  each is answered
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001  converted to a status
             self._leave()
             self._fail(self._interruption or failure_of(error, route.path))
         else:
@@ -100,7 +103,7 @@ class FastCall(DrivenCall):
             self._respond(response)
 
     def _enter(self, size_bytes: int) -> float | None:
-        """Register the call, and return its timeout in seconds. Raise `CallFailed`."""
+        """Register the call and return its timeout in seconds. Raise `CallFailed` if the call is rejected."""
         running, fields = self._route.running, self.stream.known.fields
         running.fast_calls.add(self)
         self.stream.on_ended = self.cancel

@@ -1,6 +1,6 @@
-"""The requests of a stream, handed to a function within the callback that reads them from the socket.
+"""Delivery of streamed requests directly from the socket's read callback.
 
-No task is woken. A request that fills one frame passes no queue and no buffer.
+No task is woken. A request that fills exactly one frame bypasses all queues and buffers.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from meteora.rpc.wire.framing import MessageReader, whole_message
 
 
 class _Handover:
-    """Hands over the remaining requests of one call."""
+    """The delivery of one call's remaining requests to a callback."""
 
     def __init__(self, call: ServerCall, take: Callable[[bytes], object]) -> None:
         self._stream: ServerStream = call.stream
@@ -26,7 +26,7 @@ class _Handover:
         self._errors: list[Exception] = []
 
     async def run(self) -> None:
-        """Return at the end of the stream. Raise the first error."""
+        """Deliver requests until the stream ends. Raise the first error."""
         stream = self._stream
         stream.on_received = self._catch_up
         self._catch_up()
@@ -36,11 +36,11 @@ class _Handover:
         finally:
             stream.on_received = stream.sink = None
         if self._errors:
-            # Removed from the list, because the traceback refers to this object, and a cycle would keep both in memory.
+            # Pop the error: its traceback refers to this object, and a cycle would keep both in memory.
             raise self._errors.pop()
 
     def _catch_up(self) -> None:
-        """Hand over the requests that came before `run`, and notice the end of the stream."""
+        """Deliver the requests that arrived before `run`, and detect the end of the stream."""
         self._arrived(b"")
         while self._stream.has_received and not self._ended.done():
             self._arrived(self._stream.take())
@@ -76,10 +76,10 @@ class _Handover:
 
 
 async def each_request(requests: AsyncIterator[Any], take: Callable[[bytes], object]) -> None:
-    """Call `take` with each request of a stream, encoded, until its end or an error of `take`, which this raises."""
+    """Call `take` with each encoded request until the stream ends. Exceptions from `take` propagate."""
     if isinstance(requests, Requests):
         await _Handover(requests.call, take).run()
     else:
-        # Plain HTTP passes messages that it has made from JSON.
+        # Plain HTTP calls yield messages already parsed from JSON.
         async for request in requests:
             take(request.SerializeToString())

@@ -1,7 +1,7 @@
-"""The sockets of a server, one for each address of its host's name.
+"""A server's listening sockets, one for each address that its host name resolves to.
 
-Rule: two servers on one port are an error, which must show early. So SO_REUSEPORT is never set, and a server binds its
-port before it listens: a node must not join a cluster under another process's address.
+Rule: a port conflict must fail early. SO_REUSEPORT is never set, and binding is a separate step before listening, so
+that a node can't join a cluster with another process's address.
 """
 
 import errno
@@ -15,18 +15,19 @@ from meteora.addresses import UNIX_PORT, Address
 from meteora.errors import AddressInUse
 
 BACKLOG: Final = 16_384
-"""Connections that wait to be accepted: the clients of a whole cluster, when a node restarts. Linux caps them at
-`net.core.somaxconn`."""
+"""Listen backlog, sized for all of a cluster's clients reconnecting after a restart. Linux caps it at
+`net.core.somaxconn`.
+"""
 
 _KEEPALIVE: Final = (
-    # Clients that lose their power do not close connections. So these are probed after a minute of silence, and closed
-    # after half a minute without an answer.
+    # A client that loses power does not close its connections. Probe after 60 s of silence, and close after another 30
+    # s without a response.
     (socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1),
     (socket.IPPROTO_TCP, getattr(socket, "TCP_KEEPIDLE", None), 60),
     (socket.IPPROTO_TCP, getattr(socket, "TCP_KEEPINTVL", None), 10),
     (socket.IPPROTO_TCP, getattr(socket, "TCP_KEEPCNT", None), 3),
 )
-"""Connections inherit these from the socket that they were accepted on."""
+"""TCP keepalive options. Accepted connections inherit them from the listening socket."""
 
 _ATTEMPTS_AT_ANY_PORT: Final = 16
 
@@ -43,10 +44,10 @@ _HINTS: Final = {
 
 
 def bind(host: str, port: int, *, is_dual_stack: bool = False) -> list[socket.socket]:
-    """Bind `port` on each address of `host`, without listening. Port 0: any port that is free on all of them.
+    """Bind `port` on each address of `host`, without listening. Port 0 picks a port that is free on all.
 
-    If this host lacks some addresses of the name, such as `::1` without IPv6, they are skipped. Raise `AddressInUse`
-    with the reason and the remedy. With `is_dual_stack`, 0.0.0.0 stands for all addresses of IPv6 too.
+    Addresses that this machine lacks, such as `::1` without IPv6, are skipped. On failure, raise `AddressInUse` with
+    the reason and a fix. With `is_dual_stack`, 0.0.0.0 also binds all IPv6 addresses.
     """
     if port == UNIX_PORT:
         return [_bound_to_path(host)]
@@ -64,7 +65,7 @@ def bind(host: str, port: int, *, is_dual_stack: bool = False) -> list[socket.so
 
 
 def _bound_to_path(path: str) -> socket.socket:
-    """Return a Unix socket. It replaces the file of one that an ended process has left, and no other file."""
+    """Bind a Unix socket. Replace a stale socket file left by a dead process, but no other file."""
     try:
         if Path(path).is_socket():
             with socket.socket(socket.AF_UNIX) as probe:
@@ -88,7 +89,7 @@ def _addresses_of(host: str, port: int) -> list[_Address]:
 
 
 def _bound(host: str, port: int, addresses: Sequence[_Address]) -> list[socket.socket]:
-    """Return a socket for each of the addresses that this host has, all on one port. Raise `AddressInUse`."""
+    """Bind the same port on each address that this machine has. Raise `AddressInUse` on failure."""
     listeners: list[socket.socket] = []
     missing: OSError | None = None
     with ExitStack() as opened:
@@ -114,7 +115,7 @@ def _bound_to(family: socket.AddressFamily, address: tuple[Any, ...] | str, *, i
     try:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6 and is_one_of_many:
-            # Otherwise, :: would take the port on IPv4, too, which another of the addresses may need.
+            # Otherwise :: would also bind the IPv4 port, which another address in the list may need.
             listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         listener.bind(address)
     except OSError:
@@ -124,7 +125,7 @@ def _bound_to(family: socket.AddressFamily, address: tuple[Any, ...] | str, *, i
 
 
 def listen(listeners: Iterable[socket.socket], host: str, port: int) -> None:
-    """Let clients connect to the sockets of `bind`. Raises `AddressInUse` if another process was faster."""
+    """Listen on the sockets from `bind`. Raise `AddressInUse` if another process started listening first."""
     for listener in listeners:
         for level, option, value in _KEEPALIVE:
             if option is not None and port != UNIX_PORT:

@@ -11,7 +11,7 @@ from meteora.rpc.wire.parts import Parts
 from meteora.rpc.wire.status import CallFailed, StatusCode
 
 Handler: TypeAlias = "grpc.RpcMethodHandler[Any, Any]"
-"""In quotes, because only type checkers know that it is generic."""
+"""Quoted because the class is generic only in the type stubs."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -20,17 +20,18 @@ class Method:
 
     path: str
     behaviour: Callable[[Any, Any], Any]
-    """Takes the request, or an iterator of requests, and the call. Returns an awaitable of the response. For a
-    stream of responses, it returns an asynchronous iterator, or an awaitable of None if it writes to the call."""
+    """The handler, called with the request (or a request iterator) and the call. It returns an awaitable response. A
+    handler that streams responses returns an async iterator, or an awaitable of None if it writes to the call directly.
+    """
     request_streaming: bool
     response_streaming: bool
     deserialize: Callable[[bytes], Any]
     serialize: Callable[[Any], "bytes | Parts"]
     counts: CallCounts = field(default_factory=CallCounts, compare=False)
-    """Counters of its calls."""
+    """The method's call counters."""
 
     def parse(self, message: bytes) -> Any:
-        """Return the request in a message. Raise `CallFailed` if it can't be read."""
+        """Deserialize a request. Raise `CallFailed` if it is malformed."""
         self.counts.received_bytes += len(message)
         try:
             return self.deserialize(message)
@@ -39,7 +40,7 @@ class Method:
 
 
 def method_of(path: str, handler: Handler) -> Method:
-    """Return the method for a `handler` of grpcio's generated code."""
+    """Build a `Method` from a grpcio method handler."""
     behaviour: Any = handler.unary_unary or handler.unary_stream or handler.stream_unary or handler.stream_stream
     return Method(
         path=path,

@@ -1,4 +1,4 @@
-"""The other end of a call."""
+"""The client of a call, as seen by the server."""
 
 from typing import Protocol
 
@@ -10,8 +10,8 @@ class Remote(Protocol):
 
     @property
     def peer(self) -> tuple[str, int] | None:
-        """Host and port of the client; None if it has none."""
+        """The client's host and port, or None if unknown."""
 
     @property
     def certificate(self) -> PeerCertificate | None:
-        """The client's certificate, verified; None if it has shown none."""
+        """The verified client certificate, or None if the client presented none."""

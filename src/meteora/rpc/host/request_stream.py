@@ -1,4 +1,4 @@
-"""The requests of a stream, as its handler reads them."""
+"""The request iterator passed to streaming handlers."""
 
 import asyncio
 from typing import Any, Final
@@ -6,11 +6,11 @@ from typing import Any, Final
 from meteora.rpc.host.call import ServerCall
 
 REQUESTS_IN_TURN: Final = 64
-"""Requests of a stream after which other calls get a turn: its window holds hundreds of thousands."""
+"""Requests that a stream processes before yielding to other calls. Its window can hold hundreds of thousands."""
 
 
 class Requests:
-    """The requests of a stream, for `async for`."""
+    """An async iterator over a stream's requests."""
 
     __slots__ = ("_count", "call")
 

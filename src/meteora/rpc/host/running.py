@@ -1,6 +1,6 @@
-"""The calls in progress. A server that stops waits for them, and then ends them.
+"""Tracking of calls in progress, for graceful shutdown.
 
-Rule: after `stop`, no call begins. Calls that exceed their grace period end with UNAVAILABLE.
+Rule: no call starts after `stop`. Calls that outlast the grace period fail with UNAVAILABLE.
 """
 
 import asyncio
@@ -19,31 +19,31 @@ if TYPE_CHECKING:
     from meteora.rpc.host.fast_path import DrivenCall
 
 Screen = Callable[[str, ServerCall], Awaitable[None]]
-"""Takes the path of a method and a call whose message is unread. Raises `CallFailed` to reject the call."""
+"""A check of the method path and the call before the request is parsed. It raises `CallFailed` to reject the call."""
 
 _log = get_logger("rpc")
 
 
 class Running:
-    """The calls of one server. `max_message_bytes` is the longest request that they take, compressed or not."""
+    """A server's calls in progress. `max_message_bytes` is the request size limit, compressed or not."""
 
     def __init__(self, max_message_bytes: int, refusal_metadata: Sequence[tuple[str, str]] = ()) -> None:
         self.max_message_bytes = max_message_bytes
         self.admission = Admission(refusal_metadata)
         self.converted_bytes = 0
-        """Bytes of the responses that wait for their conversion to plain HTTP."""
+        """Total bytes of the responses waiting to be converted for plain HTTP."""
         self.screen: Screen | None = None
-        """Judges the callers of long requests by plain HTTP."""
+        """The check applied to callers of large plain HTTP requests."""
         self.is_stopping = False
         self.loop: asyncio.AbstractEventLoop
         """The event loop, set before the first request. Each call would otherwise look it up several times."""
         self.fast_calls: set[DrivenCall] = set()
         self.calls: set[ServerCall] = set()
-        """Calls with tasks."""
+        """Calls that run in tasks."""
         self._tasks: set[asyncio.Task[None]] = set()
 
     def new_call(self, method: Method, stream: ServerStream, headers: Headers) -> ServerCall:
-        """Return a call that needs a task."""
+        """Create a call that will run in a task."""
         return ServerCall(
             method,
             stream,
@@ -55,7 +55,7 @@ class Running:
         )
 
     def serve(self, stream: ServerStream, service: Coroutine[Any, Any, None]) -> None:
-        """Run the task of a stream, and cancel it if the client disconnects."""
+        """Run `service` in a task, which is cancelled if the client disconnects."""
         task = self.loop.create_task(service)
         self._tasks.add(task)
         stream.on_ended = task.cancel
@@ -63,7 +63,7 @@ class Running:
 
     def _served(self, stream: ServerStream, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
-        # The callback would keep the stream in memory, by the traceback of an error.
+        # The callback would keep the stream alive through an exception's traceback.
         stream.on_ended = None
         if not task.cancelled() and (error := task.exception()) is not None:
             _log.error("call failed without a response", cause=repr(error))
@@ -71,9 +71,9 @@ class Running:
                 stream.abandon()
 
     async def stop(self, grace_seconds: float) -> None:
-        """Reject new calls, wait `grace_seconds` for those in progress, and then end them."""
+        """Reject new calls, wait up to `grace_seconds` for calls in progress, and interrupt the rest."""
         self.is_stopping = True
-        # Calls that were accepted in this iteration of the loop begin first.
+        # Let calls that were accepted in this loop iteration start first.
         await asyncio.sleep(0)
         ends = self.loop.time() + grace_seconds
         while waited_for := [*(call.task for call in self.calls if call.task is not None), *self._awaited()]:
@@ -97,5 +97,5 @@ class Running:
 
 
 def stopping() -> CallFailed:
-    """Return the error for calls that a stopping server rejects or ends."""
+    """Return the error for calls that are rejected or interrupted during shutdown."""
     return CallFailed(StatusCode.UNAVAILABLE, "the server is stopping")

@@ -30,7 +30,7 @@ FLUSH_SECONDS: Final = 1.0
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Pressure:
-    """The load of a server relative to its limits, and the rejections since its start."""
+    """A server's current load, and its rejection counts since startup."""
 
     requests: int = 0
     """Requests in progress."""
@@ -39,11 +39,11 @@ class Pressure:
     refused_connections: int = 0
     refused_requests: int = 0
     given_up: int = 0
-    """Connections and requests that were dropped to free memory or connections."""
+    """Number of connections and requests evicted under overload."""
 
 
 class RpcServer:
-    """Serves registered methods on its addresses, from `start` to `stop`, once."""
+    """A gRPC server that runs from `start` to `stop` and can't be restarted."""
 
     def __init__(
         self,
@@ -59,21 +59,21 @@ class RpcServer:
         http_only: Collection[Address] = (),
         is_dual_stack: bool = False,
     ) -> None:
-        """Clients can also connect to the URLs in `more`. Those without TLS are exempt from `tls`.
+        """Create a server for `host` and `port`, and for the URLs in `more`. Plaintext URLs ignore `tls`.
 
-        If there are addresses in `http_only`, those serve the web application alone, and all others gRPC alone.
-        With `is_dual_stack`, the host 0.0.0.0 takes IPv6 too, unless another URL has IPv6 on its port.
+        If `http_only` is not empty, its addresses serve only the web application, and all other addresses serve only
+        gRPC. With `is_dual_stack`, host 0.0.0.0 also accepts IPv6, unless another URL uses IPv6 on the same port.
 
-        Beyond `bounds`, the server rejects all requests with `refusal_metadata`, except a few for `reserved_services`.
+        Requests that exceed `bounds` are rejected with `refusal_metadata`. `reserved_services` have a separate limit.
         """
         self.port = port
-        """If it was 0, the real one after `bind`."""
+        """The port. `bind` replaces 0 with the actual port."""
         self._host = host
         self._more = more
         self._http_only = http_only
         self._is_dual_stack = is_dual_stack
         self.ports: dict[Address, int] = {}
-        """The real port of each address of TCP, after `bind`."""
+        """The actual port of each TCP address, set by `bind`."""
         self._bound: dict[socket.socket, Url] = {}
         self._application = Application(
             max_message_bytes, reserved_services=reserved_services, refusal_metadata=refusal_metadata
@@ -87,35 +87,35 @@ class RpcServer:
         self._is_started = False
 
     def add_generic_rpc_handlers(self, generic_rpc_handlers: Iterable[grpc.GenericRpcHandler]) -> None:
-        """Do nothing: generated code registers the same handlers by `add_registered_method_handlers`."""
+        """Do nothing: generated code also passes these handlers to `add_registered_method_handlers`."""
 
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Handler]) -> None:
         """Register the methods of a service before `start`."""
         self._application.add_registered_method_handlers(service_name, method_handlers)
 
     def add_fast_methods(self, service_name: str, methods: Mapping[str, FastHandler]) -> None:
-        """Give registered methods a fast path, before `start`."""
+        """Add fast-path handlers for registered methods. Call this before `start`."""
         self._application.add_fast_methods(service_name, methods)
 
     def add_duplex_methods(self, service_name: str, methods: Mapping[str, DuplexHandler]) -> None:
-        """Serve registered methods with two streams without a task. Call it before `start`."""
+        """Serve registered bidirectional streaming methods without a task. Call this before `start`."""
         self._application.add_duplex_methods(service_name, methods)
 
     def refuse_by(self, code: RefusalCode) -> None:
-        """Let a function choose the status of a call beyond a limit."""
+        """Set the function that chooses the status code for calls rejected by a limit."""
         self._application.refusal_code = code
 
     def screen_long_requests(self, screen: Screen) -> None:
-        """Ask `screen` before a long request by plain HTTP is converted, because all such requests share one thread."""
+        """Run `screen` before converting a large plain HTTP request, because such requests share one thread."""
         self._application.running.screen = screen
 
     def serve_web(
         self, application: WebApplication, routes: Mapping[str, str] | None = None, *, serves_calls: bool = True
     ) -> None:
-        """Serve a web application beside gRPC, by HTTP/1.1 and HTTP/2. Call it before `start`.
+        """Serve a web application alongside gRPC, over HTTP/1.1 and HTTP/2. Call this before `start`.
 
-        `routes`: paths at which methods are served as by grpc-gateway, with the paths of these methods.
-        Without `serves_calls`, HTTP reaches no method at any path.
+        `routes` maps grpc-gateway paths to gRPC method paths. If `serves_calls` is false, no method is reachable over
+        plain HTTP.
         """
         self._web = application
         self._routes = (routes or {}) if serves_calls else None
@@ -126,24 +126,24 @@ class RpcServer:
             self._application.route_other, self._endpoint.open_other = route, self._http1.open
 
     def serve_only_http1(self, application: WebApplication) -> None:
-        """Serve a web application by HTTP/1.1, and nothing else. For gRPC clients, the port is as good as closed."""
+        """Serve only a web application, over HTTP/1.1. gRPC clients are disconnected immediately."""
         self.serve_web(application, serves_calls=False)
         self._endpoint.speaks_http2 = False
 
     @property
     def call_counts(self) -> Mapping[str, CallCounts]:
-        """Return the counters of each method, by its path."""
+        """The call counters, by method path."""
         return {path: method.counts for path, method in self._application.methods.items()}
 
     @property
     def connection_counts(self) -> Mapping[str, int]:
-        """Return the number of open connections, by the version of HTTP."""
+        """The number of open connections, by HTTP version."""
         of_http1 = 0 if self._http1 is None else len(self._http1.connections)
         return {"1.1": of_http1, "2": len(self._endpoint.connections) - of_http1}
 
     @property
     def pressure(self) -> Pressure:
-        """Return the load, relative to the limits, and the number of rejections."""
+        """The current load and the rejection counts."""
         endpoint = self._endpoint
         return Pressure(
             requests=sum(endpoint.requests),
@@ -154,12 +154,12 @@ class RpcServer:
         )
 
     def bind(self) -> None:
-        """Reserve the port, without letting clients connect. `start` does this if it was not done.
+        """Reserve the port without accepting connections. `start` calls this if necessary.
 
-        For a caller that must own the address before it tells others about it. Raise `AddressInUse`.
+        Call it earlier to claim the address before advertising it. Raise `AddressInUse` on failure.
         """
         if not self._bound:
-            # The first address has TLS if the server has.
+            # The first address uses TLS if the server has TLS configured.
             urls = (Url(Address(self._host, self.port), is_tls=True), *self._more)
             of_ipv6 = {url.address.port for url in urls if is_ipv6(url.address.host)}
             for url in urls:
@@ -176,7 +176,7 @@ class RpcServer:
             self._bound.popitem()[0].close()
 
     async def start(self) -> None:
-        """Return when clients can connect. Raise `AddressInUse`."""
+        """Start accepting connections. Raise `AddressInUse` on failure."""
         self.bind()
         self._application.running.loop = asyncio.get_running_loop()
         if self._web is not None and self._routes is not None:
@@ -189,19 +189,20 @@ class RpcServer:
         web = self._web_protocols
         apart = {bound: web for bound, url in self._bound.items() if web and url.address in self._http_only}
         await self._endpoint.start(*self._bound, backlog=listener.BACKLOG, plain=plain, protocols=apart)
-        # The endpoint closes them when it stops.
+        # The endpoint now owns the sockets and closes them when it stops.
         self._bound = {}
         self._is_started = True
 
     def drain(self) -> None:
-        """Take no more connections, and send clients to other nodes by GOAWAY. Serve calls that still arrive."""
+        """Stop accepting connections, and send GOAWAY so that clients switch nodes. Serve in-flight calls."""
         if self._is_started:
             self._endpoint.drain()
 
     async def stop(self, grace_seconds: float | None) -> None:
-        """Take no more calls. Wait `grace_seconds` for running ones (None: 0), and then cancel them.
+        """Stop accepting calls. Wait up to `grace_seconds` (None means 0), then cancel the remaining calls.
 
-        All tasks and sockets have ended when it returns. Can be called at any time, and repeatedly.
+        On return, all tasks have finished and all sockets are closed. It is safe to call this at any time, and
+        repeatedly.
         """
         self._release()
         if self._is_started:

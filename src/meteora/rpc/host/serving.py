@@ -1,4 +1,4 @@
-"""Serves a call by its handler in a task, from the request to the end of the response."""
+"""Execution of a call's handler in a task, from the request to the end of the response."""
 
 import asyncio
 from collections.abc import AsyncIterator
@@ -11,7 +11,7 @@ from meteora.rpc.host.request_stream import Requests
 
 
 async def serve(call: ServerCall) -> None:
-    """Serve a call, with or without streams."""
+    """Serve a unary or streaming call."""
     method = call.method
     try:
         call.begin()
@@ -30,7 +30,7 @@ async def serve(call: ServerCall) -> None:
 
 
 async def responses_of(handler: DuplexHandler, requests: AsyncIterator[Any], call: Call) -> AsyncIterator[Any]:
-    """Yield the responses of a `Duplex`, for a call that has a task: one by plain HTTP, or a simulated one."""
+    """Yield the responses of a `Duplex` for a plain HTTP or simulated call, which runs in a task."""
     duplex = handler(call)
 
     def read() -> asyncio.Future[Any]:
@@ -48,7 +48,7 @@ async def responses_of(handler: DuplexHandler, requests: AsyncIterator[Any], cal
                 reading = None if reading.result() is None else read()
             elif (response := duplex.respond()) is not None:
                 yield response
-                del response  # An idle stream must not keep it.
+                del response  # Free the response while the stream is idle.
             elif not duplex.is_over:
                 await duplex.woken(asyncio.get_running_loop())
     except BaseException as error:
@@ -69,4 +69,4 @@ async def _write_all(responses: Any, call: ServerCall) -> None:
     async with aclosing(responses):
         async for response in responses:
             await call.write(response)
-            del response  # An idle stream must not keep it.
+            del response  # Free the response while the stream is idle.

@@ -1,4 +1,4 @@
-"""The limits on concurrent requests that a call counts towards, by the way that it came."""
+"""The concurrency limits that apply to a call, depending on its protocol and route."""
 
 from meteora.http1.connection import MAX_CONNECTIONS
 from meteora.http2 import Bounds, ServerStream
@@ -7,11 +7,11 @@ from meteora.http2.server import MAX_STREAMS
 from meteora.rpc.host.remote import Remote
 
 Scope = str | tuple[str, int] | None
-"""The words for the calls that share a limit, or the address of their connection."""
+"""The scope of a limit: a phrase that describes the calls sharing it, or their connection's address."""
 
 
 def slots_of(remote: Remote, bounds: Bounds) -> list[tuple[Scope, int]]:
-    """Return each limit with its scope, the narrowest last. `bounds` are those of the call's server."""
+    """Return the (scope, limit) pairs for a call, narrowest last. `bounds` are the server's limits."""
     of_node = "on this node", bounds.max_requests
     if not isinstance(remote, ServerStream):
         return [of_node, ("over HTTP", min(MAX_CONNECTIONS, bounds.max_connections))]

@@ -1,4 +1,4 @@
-"""The gRPC protocol, for both ends of a call: `framing`, `parts`, `metadata`, `deadline` and `status`.
+"""The gRPC wire protocol for client and server: `framing`, `parts`, `metadata`, `deadline`, `status`.
 
-Rule: no module here imports grpcio, which takes long to load.
+Rule: no module here imports grpcio, which is slow to load.
 """

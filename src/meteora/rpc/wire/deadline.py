@@ -1,4 +1,4 @@
-"""The header `grpc-timeout`: the time for which the client waits."""
+"""The `grpc-timeout` header, which specifies how long the client will wait."""
 
 from typing import TYPE_CHECKING, Final
 
@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 FROM_ARRIVAL: Final = b"meteora-timeout-from-arrival"
-"""Header of a call with one request whose timeout begins once that request has arrived."""
+"""Header that makes a unary request's timeout start only once the request has fully arrived."""
 
 _MAX_DIGITS: Final = 8
 _ZERO: Final = 0x30
@@ -16,7 +16,7 @@ _UNIT_SECONDS: Final = dict(zip(b"HMSmun", (3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9)
 
 
 def parse_timeout_seconds(value: bytes) -> float:
-    """Return the time-out in seconds. Raise `CallFailed` if it is malformed, so that no call lacks its deadline."""
+    """Parse a timeout into seconds. Raise `CallFailed` if it is malformed, rather than drop the deadline."""
     last = len(value) - 1
     number: i64 = 0
     unit_seconds = _UNIT_SECONDS.get(value[last]) if 0 < last <= _MAX_DIGITS else None
@@ -40,6 +40,6 @@ def expiry() -> CallFailed:
 
 
 def format_timeout(seconds: float) -> bytes:
-    """Return the header's value: in milliseconds if they fit into its eight digits, that is, for up to a day."""
+    """Format a timeout in milliseconds, or in seconds if that would exceed eight digits (about a day)."""
     milliseconds = max(0, round(seconds * 1000))
     return b"%dm" % milliseconds if milliseconds < 10**8 else b"%dS" % min(milliseconds // 1000, 10**8 - 1)

@@ -1,11 +1,11 @@
-"""Messages in a body: a flag for compression, the length in four bytes, and the message.
+"""gRPC message framing: a compression flag, a four-byte length, and the message.
 
 Invariants:
 
-- A call holds at most one message of the allowed length, and the bytes that arrived with its end. HTTP/2's flow control
-  keeps other data at the client until it is needed.
-- The length is checked before the message arrives, and that of a compressed message while it is unpacked.
-- A body that ends within a message is an error. If the client disconnects, an incomplete message is dropped.
+- A call buffers at most one message within the size limit, plus the bytes that arrived with its last chunk. HTTP/2 flow
+  control holds back further data until it is needed.
+- The declared size is checked before the message arrives. The decompressed size is checked during decompression.
+- A body that ends in the middle of a message is an error. If the client disconnects, a partial message is discarded.
 """
 
 import struct
@@ -16,7 +16,7 @@ from typing import Final
 from meteora.rpc.wire.status import CallFailed, StatusCode
 
 Read = Callable[[], Awaitable[bytes | None]]
-"""Returns the next bytes of a body when they arrive; None at its end."""
+"""Async function that returns the next chunk of a body, or None at the end."""
 
 PREFIX_BYTES: Final = 5
 
@@ -24,7 +24,7 @@ ACCEPTED_ENCODINGS: Final = b"identity, gzip"
 """The value of `grpc-accept-encoding`."""
 
 PREFIX: Final = struct.Struct(">BI")
-"""The head of a message: whether it is compressed, and its length."""
+"""The message prefix: compression flag and length."""
 
 _GZIP_WINDOW_BITS: Final = 16 + zlib.MAX_WBITS
 
@@ -32,13 +32,16 @@ _SHORT_PREFIXES: Final = [PREFIX.pack(0, length) for length in range(512)]
 
 
 def frame(message: bytes) -> bytes:
-    """Return a message as it is in a body, uncompressed."""
+    """Return an uncompressed message with its length prefix."""
     length = len(message)
     return (_SHORT_PREFIXES[length] if length < len(_SHORT_PREFIXES) else PREFIX.pack(0, length)) + message
 
 
 def whole_message(body: bytes, max_message_bytes: int) -> bytes | None:
-    """Return the message if the body is one complete, allowed, uncompressed one. Else use a `MessageReader`."""
+    """Return the message if `body` is exactly one uncompressed message within the limit.
+
+    Otherwise return None. The caller then needs a `MessageReader`.
+    """
     length = len(body) - PREFIX_BYTES
     if length < 0 or length > max_message_bytes or body[0]:
         return None
@@ -46,16 +49,16 @@ def whole_message(body: bytes, max_message_bytes: int) -> bytes | None:
 
 
 class MessageReader:
-    """Reads the messages in one body, one at a time."""
+    """A reader that splits a body into messages."""
 
     __slots__ = ("_buffer", "_encoding", "_is_ended", "_keep", "_kept_bytes", "_max_message_bytes", "_read")
 
     def __init__(
         self, read: Read, encoding: bytes, max_message_bytes: int, keep: Callable[[int], None] | None = None
     ) -> None:
-        """`keep` is called with the number of bytes of an incomplete message, whenever that changes.
+        """Create a reader. `keep` is called with the number of buffered bytes whenever it changes.
 
-        So it is called with 0 when a message is complete, even if a part of the next one has arrived.
+        `keep` is also called with 0 when a buffered message completes, even if part of the next message has arrived.
         """
         self._read = read
         self._keep = keep
@@ -66,9 +69,9 @@ class MessageReader:
         self._is_ended = False
 
     async def read(self) -> bytes | None:
-        """Return the next message; None at the end of the body.
+        """Return the next message, or None at the end of the body.
 
-        Raise `CallFailed` for a message that is not accepted, and the errors of the body's own read.
+        Raise `CallFailed` for an invalid or oversized message. Errors from reading the body propagate.
         """
         while (message := self.next_whole()) is None:
             if self._is_ended:
@@ -82,11 +85,11 @@ class MessageReader:
         return message
 
     def feed(self, data: bytes) -> None:
-        """Add the next part of the body, if the caller reads it itself."""
+        """Append the next chunk of the body, for callers that read the body themselves."""
         self._buffer += data
 
     def next_whole(self) -> bytes | None:
-        """Return the next message if it is complete. Raise `CallFailed` for one that is not accepted."""
+        """Return the next complete message, or None. Raise `CallFailed` if it is invalid or too large."""
         message = self._next_whole()
         if message is not None and self._kept_bytes:
             self._note_kept(0)
@@ -96,12 +99,12 @@ class MessageReader:
 
     @property
     def is_empty(self) -> bool:
-        """Return whether no byte of the next message has been read."""
+        """Whether the buffer is empty."""
         return not self._buffer
 
     @property
     def announced_bytes(self) -> int:
-        """Return the length of the next message; 0 if its prefix is incomplete."""
+        """The declared size of the next message, or 0 if its prefix is incomplete."""
         return 0 if len(self._buffer) < PREFIX_BYTES else int(PREFIX.unpack_from(self._buffer)[1])
 
     def _note_kept(self, count: int) -> None:
@@ -122,12 +125,12 @@ class MessageReader:
         return message if flag == 0 else self._decompressed(flag, message)
 
     def ensure_whole(self) -> None:
-        """Raise `CallFailed` if the body has ended within a message."""
+        """Raise `CallFailed` if a partial message remains at the end of the body."""
         if self._buffer:
             raise _truncated()
 
     async def read_only(self) -> bytes:
-        """Return the one message of a request. As `read`, but raise `CallFailed` if there is none, or more is here."""
+        """Read a unary request like `read`. Raise `CallFailed` if it is missing or more data is buffered."""
         message = await self.read()
         if message is None:
             raise _truncated()
@@ -137,7 +140,7 @@ class MessageReader:
 
     def _take(self, length: int) -> bytes:
         end = PREFIX_BYTES + length
-        # Through a view, because a slice of a bytearray would be a second copy.
+        # Use a view, because slicing the bytearray would make a second copy.
         with memoryview(self._buffer) as view, view[PREFIX_BYTES:end] as part:
             message = bytes(part)
         del self._buffer[:end]
@@ -162,7 +165,7 @@ class TooLarge(CallFailed):
 
 
 class UnknownEncoding(CallFailed):
-    """The compression of the message is not supported. The response lists the supported ones."""
+    """The message uses an unsupported compression. The response lists the supported encodings."""
 
     def __init__(self, encoding: bytes) -> None:
         details = f"messages compressed with {encoding.decode('latin-1')!r} are not supported"
@@ -170,14 +173,14 @@ class UnknownEncoding(CallFailed):
 
 
 class TooManyMessages(CallFailed):
-    """A method with one request got more than one."""
+    """A method that expects one request message received several."""
 
     def __init__(self) -> None:
         super().__init__(StatusCode.UNIMPLEMENTED, "the method accepts one message, but more were sent")
 
 
 def gunzip(compressed: bytes, max_message_bytes: int) -> bytes:
-    """Return the message, unpacked up to the limit. Raise `CallFailed` if it is longer, or damaged."""
+    """Decompress a message. Raise `CallFailed` if it is corrupt or exceeds the limit."""
     unpacker = zlib.decompressobj(_GZIP_WINDOW_BITS)
     try:
         message = unpacker.decompress(compressed, max_message_bytes + 1)

@@ -20,7 +20,7 @@ _VALUE: Final = re.compile(rb"[\x20-\x7e]*")
 _BINARY_SUFFIX: Final = "-bin"
 
 AUTHORITY: Final = b":authority"
-"""The header with the host that the client has called. It is not metadata either."""
+"""The pseudo-header with the requested host. It is not metadata."""
 
 _HTTP_HEADERS: Final = {b"connection", b"content-length", b"content-type", b"host", b"te", b"transfer-encoding"}
 _REQUEST_HEADERS: Final = {b"grpc-accept-encoding", b"grpc-encoding", b"grpc-message-type", b"grpc-timeout"}
@@ -31,24 +31,24 @@ _NOT_SENT: Final = _NOT_RECEIVED | _STATUS_HEADERS
 
 
 class Metadatum(NamedTuple):
-    """One entry of the metadata. It unpacks into key and value, as grpcio's."""
+    """A metadata entry. Like grpcio's, it unpacks into key and value."""
 
     key: str
     value: MetadataValue
 
 
 def decode_metadata(headers: Iterable[Header]) -> tuple[Metadatum, ...]:
-    """Return the metadata among the headers of a request. Raise `CallFailed` for malformed base64."""
+    """Extract the metadata from headers. Raise `CallFailed` for malformed base64."""
     return tuple(metadatum for header in headers if header[0] not in _NOT_RECEIVED for metadatum in _decode(*header))
 
 
 def encode_metadata(metadata: Iterable[tuple[str, MetadataValue]]) -> list[Header]:
-    """Return the headers for a response. Raise `ValueError` for keys or values that can't be sent."""
+    """Convert metadata to headers. Raise `ValueError` for keys or values that can't be sent."""
     return [_encode(key, value) for key, value in metadata]
 
 
 def response_headers(metadata: Iterable[tuple[str, MetadataValue]]) -> list[Header]:
-    """Do as `encode_metadata`, without spaces around values: clients reject those (RFC 9113, section 8.2.1)."""
+    """Encode metadata and strip spaces around values, which clients reject (RFC 9113, section 8.2.1)."""
     return [(name, value.strip(b" ")) for name, value in encode_metadata(metadata)]
 
 
@@ -57,7 +57,7 @@ def _decode(name: bytes, value: bytes) -> Iterator[Metadatum]:
     if not key.endswith(_BINARY_SUFFIX):
         yield Metadatum(key, value.decode("latin-1"))
         return
-    # Senders may join the values of one key by commas, which base64 doesn't contain.
+    # Senders may join a key's values with commas, which base64 doesn't contain.
     for part in value.split(b","):
         yield Metadatum(key, _decode_base64(key, part.strip()))
 

@@ -1,4 +1,4 @@
-"""Responses that are sent in parts, or several at once."""
+"""Chunked and batched responses."""
 
 from collections.abc import Iterable, Iterator
 from typing import Any
@@ -7,33 +7,33 @@ from meteora.rpc.wire.framing import PREFIX, frame
 
 
 class Parts(tuple[bytes, ...]):
-    """A long message in parts, which are sent one after another: joining them would block the event loop.
+    """A large message as chunks that are sent in sequence, because joining them would block the event loop.
 
-    Each part consists of whole fields.
+    Each chunk consists of complete protobuf fields.
     """
 
     __slots__ = ()
 
     def whole(self) -> bytes:
-        """Return the message."""
+        """Return the joined message."""
         return b"".join(self)
 
     def framed(self) -> Iterator[bytes]:
-        """Yield the pieces of the message as it is in a body, uncompressed."""
+        """Yield the length prefix and then the chunks, uncompressed."""
         yield PREFIX.pack(0, sum(map(len, self)))
         yield from self
 
 
 class Messages(tuple[bytes, ...]):
-    """Short messages of one stream that are sent at once."""
+    """A batch of small messages that are sent together on one stream."""
 
     __slots__ = ()
 
     def framed(self) -> bytes:
-        """Return the messages as they stand in a body, not compressed."""
+        """Return the concatenated, length-prefixed, uncompressed messages."""
         return b"".join(map(frame, self))
 
 
 def each_message(response: Any) -> Iterable[Any]:
-    """Return the responses that a handler has given as one."""
+    """Return the individual messages of a handler's response, which may be a batch."""
     return response if isinstance(response, Messages) else (response,)

@@ -1,7 +1,7 @@
-"""The status of a call: a code, a message for people, and their form in HTTP trailers.
+"""Call status: the code, the human-readable message, and their encoding in HTTP trailers.
 
-Rule: the trailer with the message is always printable ASCII without white space around it, and the trailers stay
-shorter than clients' limits. A client that rejects the trailers never sees the status.
+Rule: `grpc-message` is always printable ASCII without surrounding whitespace, and the trailers stay within clients'
+size limits. A client that rejects the trailers never sees the status.
 """
 
 from collections.abc import Iterable
@@ -12,14 +12,15 @@ from urllib.parse import quote
 from meteora.http2 import Header
 
 MAX_DETAILS_CHARACTERS: Final = 1_024
-"""Longer messages are cut."""
+"""Maximum characters in a status message. Longer messages are truncated."""
 
 MAX_TRAILERS_BYTES: Final = 8 << 10
-"""Limit of the trailers that gRPC recommends to clients. A message that would exceed it is cut; a character has up to
-twelve bytes when encoded."""
+"""The trailer size limit that gRPC recommends for clients. The status message is truncated to fit. One character can
+take up to twelve bytes when encoded.
+"""
 
 _FIELD_BYTES: Final = 32
-"""Bytes that count for each header beside its name and value (RFC 9113, section 6.5.2)."""
+"""Bytes of overhead per header, in addition to its name and value (RFC 9113, section 6.5.2)."""
 
 _OTHERS_BYTES: Final = 256
 """Bytes for the headers that gRPC itself adds."""
@@ -30,7 +31,7 @@ _LITERAL: Final = "".join(map(chr, range(0x20, 0x7F))).replace("%", "")
 
 
 class StatusCode(IntEnum):
-    """The result of a call."""
+    """A gRPC status code."""
 
     OK = 0
     CANCELLED = 1
@@ -55,7 +56,7 @@ _NUMBERS: Final = frozenset(StatusCode)
 
 
 class CallFailed(Exception):
-    """A status other than OK. The host raises it where a call can't continue; the caller returns it as a result."""
+    """A status other than OK. The server raises it to fail a call, and the client returns it as a result."""
 
     def __init__(
         self,
@@ -72,13 +73,13 @@ class CallFailed(Exception):
         self.metadata = tuple(metadata)
         """The trailing metadata."""
         self.is_sent = is_sent
-        """Whether the server can have seen the whole request."""
+        """Whether the server may have received the whole request."""
         self.is_cut = is_cut
-        """Whether the stream ended early without a status. The code then says nothing about the request's effect."""
+        """Whether the stream ended early without a status. If so, the code does not indicate the request's outcome."""
 
 
 def status_code(number: int) -> StatusCode:
-    """Return the code with this number; UNKNOWN for a number that no code has."""
+    """Return the status code for a number, or UNKNOWN if the number is not defined."""
     try:
         return StatusCode(number)
     except ValueError:
@@ -86,7 +87,7 @@ def status_code(number: int) -> StatusCode:
 
 
 def number_of(code: Enum | int) -> int:
-    """Return the number of a code: ours, grpcio's, or a number. Raise `ValueError` if there is no such code."""
+    """Return the number of a `StatusCode`, grpcio code or integer. Raise `ValueError` if it is undefined."""
     number = code.value[0] if isinstance(code, Enum) and not isinstance(code, int) else code
     if number not in _NUMBERS:
         raise ValueError(f"no gRPC status has the code {code!r}")
@@ -105,14 +106,14 @@ def status_headers(code: int, details: str, metadata: Iterable[Header] = ()) -> 
 
 
 def shortened(details: str) -> str:
-    """Return a message as clients get it."""
+    """Truncate a status message and strip surrounding spaces."""
     return details[:MAX_DETAILS_CHARACTERS].strip(" ")
 
 
 def _encoded(details: str, max_bytes: int) -> bytes:
-    """Return percent-encoded UTF-8: all but printable ASCII is encoded, and the percent sign itself."""
+    """Percent-encode a status message as UTF-8, truncated to `max_bytes`. Printable ASCII except % is kept."""
     details = shortened(details)
     while len(encoded := quote(details, safe=_LITERAL, errors="replace")) > max(max_bytes, 0):
-        # The excess bytes are at least a twelfth as many characters.
+        # A character encodes to at most 12 bytes, so at least this many characters must be removed.
         details = details[: (max_bytes - len(encoded)) // 12].rstrip(" ")
     return encoded.encode("ascii")

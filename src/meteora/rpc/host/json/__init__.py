@@ -1,1 +1,1 @@
-"""Calls as plain HTTP requests: by the Connect protocol, and as grpc-gateway serves them."""
+"""Calls over plain HTTP, using the Connect protocol or grpc-gateway's conventions."""

@@ -1,14 +1,12 @@
-"""Unary calls as plain HTTP requests, by the Connect protocol (connectrpc.com/docs/protocol): for curl and browsers.
+"""Unary calls over the Connect protocol (connectrpc.com/docs/protocol), for curl and browsers.
 
-A method has the same path as for gRPC. The request is a message in JSON, or in protobuf's binary format. The response
-has the same format. If the call fails, the response is the error in JSON, with a matching HTTP status. Trailers become
-headers that begin with `trailer-`.
+Methods have the same paths as in gRPC. The request is JSON or binary protobuf, and the response uses the same format. A
+failed call returns a JSON error with a matching HTTP status. Trailers become headers with the prefix `trailer-`.
 
 Rules:
 
-- Requests from another site's page are rejected: see `refuse_foreign_pages`.
-- Memory is reserved for the decompressed length of a body, because two kibibytes may unpack to the longest accepted
-  body.
+- Cross-origin requests are rejected unless allowed. See `refuse_foreign_pages`.
+- A compressed body reserves memory for the maximum message size, because 2 KiB can decompress to that size.
 """
 
 import json
@@ -43,30 +41,30 @@ JSON: Final = b"application/json"
 PROTO: Final = b"application/proto"
 
 _NAMES_BYTES: Final = 64 * 1024
-"""Bytes for the names of fields in JSON."""
+"""Allowance for JSON field names, in bytes."""
 
 _OF_HTTP: Final = frozenset([b"connection", b"host", b"keep-alive", b"te", b"transfer-encoding", b"upgrade"])
 _CHALLENGE: Final = (b"www-authenticate", b'Bearer realm="meteora"')
-"""A header of each response with status 401 (RFC 9110, section 15.5.2)."""
+"""The header required in every 401 response (RFC 9110, section 15.5.2)."""
 
 _MAX_TIMEOUT_DIGITS: Final = 10
 _MAX_GRPC_TIMEOUT: Final = 10**8
 _GZIP_WINDOW_BITS: Final = 31
-"""zlib's code for gzip's format only."""
+"""The zlib `wbits` value that accepts only the gzip format."""
 
 
 class ConnectMethod(PlainMethod):
-    """One method."""
+    """A method served over the Connect protocol."""
 
     def __init__(
         self, method: Method, described: MethodDescriptor, running: Running, thread: Executor, origins: Origins
     ) -> None:
-        """`thread`: converts long messages; `origins`: other sites' pages that may call the method."""
+        """Wrap a method. `thread` converts large messages, and `origins` are the allowed CORS origins."""
         super().__init__(method, described, running, thread)
         self._origins = origins
 
     async def serve(self, request: Request) -> Response:
-        """Answer a request, as a handler of `WebApplication`."""
+        """Handle a request from `WebApplication`."""
         kind = (request.header(b"content-type") or b"").partition(b";")[0].strip().lower()
         if kind not in {JSON, PROTO}:
             return Response(415, [(b"accept-post", JSON + b", " + PROTO)])
@@ -97,7 +95,7 @@ class ConnectMethod(PlainMethod):
             call.leave()
 
     def _longest_bytes(self, request: Request) -> int:
-        """Return the longest possible length of a body after decompression."""
+        """Return the bytes to reserve: the body's size, or the message size limit if it is compressed."""
         return len(request.body) if _encoding(request) == b"identity" else self.running.max_message_bytes
 
     def _read(self, request: Request, kind: bytes) -> Message:
@@ -120,16 +118,16 @@ class ConnectMethod(PlainMethod):
 
 
 def longest_body_bytes(max_message_bytes: int) -> int:
-    """Return the longest body for messages of that length: JSON has bytes in base64, and the names of fields."""
+    """Return the body size limit for a message size limit, allowing for base64 and JSON field names."""
     return max_message_bytes * 4 // 3 + _NAMES_BYTES
 
 
 def add_connect_methods(
     application: WebApplication, methods: Mapping[str, Method], running: Running, thread: Executor
 ) -> None:
-    """Serve all unary methods that a proto file describes as plain HTTP requests, too.
+    """Add a Connect route for every unary method that has a protobuf descriptor.
 
-    `thread` converts long messages, one at a time.
+    `thread` converts large messages, one at a time.
     """
     for path, method in methods.items():
         if method.request_streaming or method.response_streaming:
@@ -140,7 +138,7 @@ def add_connect_methods(
 
 
 def refuse_foreign_pages(request: Request, allowed: Origins) -> None:
-    """Raise `CallFailed` for a request that another site's page has made a browser send."""
+    """Raise `CallFailed` for a browser request from an origin that is not allowed."""
     if is_foreign_page(request, allowed):
         raise CallFailed(
             StatusCode.PERMISSION_DENIED,
@@ -150,7 +148,7 @@ def refuse_foreign_pages(request: Request, allowed: Origins) -> None:
 
 
 def _call_headers(request: Request) -> Headers:
-    """Return the headers that the same call would have by gRPC. Raise `CallFailed`."""
+    """Return the equivalent gRPC request headers. Raise `CallFailed` if a Connect header is invalid."""
     version = request.header(b"connect-protocol-version")
     if version not in {None, b"1"}:
         raise invalid("connect-protocol-version must be 1")
@@ -174,9 +172,9 @@ def _encoding(request: Request) -> bytes:
 
 
 def _decoded(request: Request, max_bytes: int) -> bytes:
-    """Return the decompressed body. Raise `CallFailed`."""
+    """Return the decompressed body. Raise `CallFailed` if it can't be decompressed within `max_bytes`."""
     encoding = _encoding(request)
-    # Some clients name an encoding although the body is empty.
+    # Some clients set content-encoding even for an empty body.
     if encoding == b"identity" or not request.body:
         return request.body
     if encoding != b"gzip":
@@ -208,5 +206,5 @@ def _error(failure: CallFailed, headers: list[Header]) -> Response:
 
 
 def _name(code: StatusCode) -> str:
-    # Connect has the American spelling.
+    # Connect uses the American spelling.
     return "canceled" if code is StatusCode.CANCELLED else code.name.lower()

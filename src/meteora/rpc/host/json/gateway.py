@@ -1,12 +1,12 @@
-"""Calls in JSON as grpc-gateway serves them, for programs that use etcd without gRPC.
+"""A JSON API compatible with grpc-gateway, for etcd clients that don't use gRPC.
 
-A route gives a method a path of its own. The request is a message in JSON, whatever its content type; a stream of
-requests is one message after another. A response has the fields' names as in the proto, and omits zero values.
+A route maps an HTTP path to a method. The request body is parsed as JSON regardless of its content type, and a request
+stream is a sequence of JSON messages. Responses use the proto field names and omit zero values.
 
 Rules:
 
-- Each message of a stream is one line, sent in one piece, because clients parse piece by piece.
-- An error has the fields of all versions of the gateway: clients use either old or new ones.
+- Each streamed message is one line, sent as one chunk, because clients parse chunk by chunk.
+- Errors include the fields of all grpc-gateway versions, because clients read either the old or the new fields.
 """
 
 import json
@@ -41,7 +41,7 @@ from meteora.web import Request, Response, WebApplication
 from meteora.web.origins import Origins
 
 _METADATA: Final = b"grpc-metadata-"
-"""Prefix of headers that are metadata for the method."""
+"""Prefix of the headers that carry gRPC metadata."""
 
 _NOT_METADATA: Final = frozenset([b"connection", b"keep-alive", b"te", b"transfer-encoding", b"upgrade"])
 
@@ -51,7 +51,7 @@ _HEADERS: Final[Headers] = [(b"content-type", b"application/json"), (b"cache-con
 
 
 class GatewayMethod(PlainMethod):
-    """One method."""
+    """A method served through the JSON gateway."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class GatewayMethod(PlainMethod):
         self._origins = origins
 
     async def serve(self, request: Request) -> Response:
-        """Answer a request to a method with one response, as a handler of `WebApplication`."""
+        """Handle a `WebApplication` request for a method with a single response."""
         call = PlainCall(self.method, request, _call_headers(request), self.running)
         try:
             self._begin(call, request)
@@ -81,7 +81,7 @@ class GatewayMethod(PlainMethod):
         return Response(200, [*_HEADERS], call.response)
 
     async def serve_stream(self, request: Request) -> Response:
-        """Answer a request to a method with a stream of responses. The HTTP status is that of the first one."""
+        """Handle a request for a method that streams responses. The first result sets the HTTP status."""
         call = PlainCall(self.method, request, _call_headers(request), self.running)
         lines = self._lines(call, request)
         first = await anext(lines, b"")
@@ -97,7 +97,7 @@ class GatewayMethod(PlainMethod):
                     for each in each_message(response):
                         yield await self.written(each, _line)
                         del each
-                    del response  # An idle stream must not keep it.
+                    del response  # Free the response while the stream is idle.
             call.finish()
         except BaseException as error:
             # A generator that is being closed can't yield the error of an interrupted call.
@@ -116,7 +116,7 @@ class GatewayMethod(PlainMethod):
         call.admit(len(request.body))
 
     async def _requests(self, call: PlainCall, request: Request) -> Any:
-        """Return the argument of the handler: the message, or an iterator of all messages."""
+        """Return the handler's argument: the message, or an iterator of messages for a request stream."""
         messages = await self.read(call, len(request.body), self._read, request.body)
         call.admit(max(len(request.body), *(message.ByteSize() for message in messages), 0))
         if self.method.request_streaming:
@@ -124,7 +124,7 @@ class GatewayMethod(PlainMethod):
         return messages[0] if messages else self.input_type()
 
     def _read(self, body: bytes) -> list[Message]:
-        """Return the messages in a body. Raise `CallFailed`."""
+        """Parse the messages in a body. Raise `CallFailed` if any is invalid or too large."""
         limit, messages = self.running.max_message_bytes, []
         try:
             check_objects(body)
@@ -146,9 +146,9 @@ def add_gateway_methods(
     running: Running,
     thread: Executor,
 ) -> None:
-    """Serve the methods that have a route. `routes` maps the route's path to the method's path.
+    """Register the gateway routes. `routes` maps HTTP paths to gRPC method paths.
 
-    `thread` converts long messages, one at a time.
+    `thread` converts large messages, one at a time.
     """
     for route, path in routes.items():
         method, found = methods.get(path), described(path)
@@ -162,7 +162,7 @@ def add_gateway_methods(
 
 
 def _call_headers(request: Request) -> Headers:
-    """Return the headers that the same call would have by gRPC. A page can't forge its browser's `sec-` ones."""
+    """Return the equivalent gRPC headers. Drop `grpc-metadata-sec-*`, which could forge `sec-` headers."""
     return [
         (name.removeprefix(_METADATA), value)
         for name, value in request.headers
@@ -171,7 +171,7 @@ def _call_headers(request: Request) -> Headers:
 
 
 def _values(text: str) -> Iterable[Any]:
-    """Yield the JSON values in a text, which follow one another. Raise `ValueError`."""
+    """Yield the concatenated JSON values in `text`. Raise `ValueError` for invalid JSON."""
     decoder, position = json.JSONDecoder(), _after_space(text, 0)
     while position < len(text):
         value, end = decoder.raw_decode(text, position)

@@ -1,11 +1,11 @@
-"""Calls by plain HTTP requests: the part that all their protocols share.
+"""Plain HTTP call handling shared by the Connect protocol and the JSON gateway.
 
 Rules:
 
-- A handler can't distinguish such a call from one by gRPC.
-- A thread converts long messages, because a mebibyte of JSON would block the event loop. There is only one such thread:
-  each conversion of base64 blocks the loop, too, so several threads would delay other requests by as many times.
-- A long request reaches that thread only after the server's `screen` has passed its caller.
+- Handlers use the same interface as for a gRPC call.
+- Large messages are converted on a thread, because 1 MiB of JSON would block the event loop. There is only one such
+  thread: base64 conversion still blocks the loop, so more threads would multiply the delay for other requests.
+- A large request reaches that thread only after the server's `screen` has accepted the caller.
 """
 
 import re
@@ -32,24 +32,24 @@ from meteora.tls import PeerCertificate
 from meteora.web import Request
 
 THREAD_BYTES: Final = 4 * 1024
-"""Length from which messages are converted on the thread. JSON takes up to some 2.5 us per byte, if fields are short.
-"""
+"""Message size above which conversion runs on the thread. JSON with short fields costs up to about 2.5 us per byte."""
 
 MAX_OBJECTS: Final = 16_384
-"""Objects and lists in a JSON body: several times as many as the largest batch has. Each takes some 6 us, however
-short."""
+"""Maximum objects and lists in a JSON body, several times the number in the largest batch. Each costs about 6 us,
+however small.
+"""
 
 MAX_FIELDS: Final = 8 * MAX_OBJECTS
-"""Fields of all objects in a JSON body. The items of its lists count towards a limit of `MAX_OBJECTS`."""
+"""Maximum total fields in a JSON body. List items have a separate limit of `MAX_OBJECTS`."""
 
 _STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
-"""A string of JSON. One without an end matches too, so that no byte is read twice."""
+"""A JSON string. Unterminated strings also match, so that no byte is scanned twice."""
 
 MAX_RESPONSE_BYTES: Final = 256 << 20
-"""Bytes of one response in JSON, and of all responses of unary calls that wait for the thread."""
+"""Maximum bytes of one JSON response, and of all unary responses waiting for the conversion thread."""
 
 Write = Callable[[Iterable[Message]], bytes]
-"""Formats a response, given as messages that add up to it."""
+"""Function that formats a response, given as partial messages to be merged."""
 
 HTTP_STATUSES: Final = {
     StatusCode.CANCELLED: 499,
@@ -73,14 +73,14 @@ HTTP_STATUSES: Final = {
 
 @dataclass(frozen=True, slots=True, eq=False)
 class _Client:
-    """The attributes of a stream that a call without a stream needs."""
+    """A stand-in for the stream of a plain HTTP call, with only the client's address and certificate."""
 
     peer: tuple[str, int] | None
     certificate: PeerCertificate | None
 
 
 class PlainCall(ServerCall):
-    """A unary call that keeps its response for the HTTP protocol."""
+    """A call that stores its result for the HTTP layer to send."""
 
     __slots__ = ("_details", "headers", "response")
 
@@ -97,11 +97,11 @@ class PlainCall(ServerCall):
         )
         self._details = ""
         self.headers: Headers = []
-        """The trailing metadata, as headers of the response."""
+        """The trailing metadata, as response headers."""
         self.response: Any = None
 
     async def answer(self, response: Any) -> None:
-        """Keep the response, and end the call."""
+        """Store the response and finish the call."""
         self.response = response
         self.finish()
 
@@ -113,12 +113,12 @@ class PlainCall(ServerCall):
 
     @property
     def failure(self) -> CallFailed | None:
-        """Return the error of the call; None if it succeeded."""
+        """The call's error, or None if it has not failed."""
         return None if self._status == OK else CallFailed(StatusCode(self._status), self._details)
 
 
 class PlainMethod:
-    """One method, its messages, and the thread for long ones."""
+    """A method served over plain HTTP, with its message types and the conversion thread."""
 
     def __init__(self, method: Method, described: MethodDescriptor, running: Running, thread: Executor) -> None:
         self.method = method
@@ -128,19 +128,19 @@ class PlainMethod:
         self._thread = thread
 
     async def apart(self, size_bytes: int, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Return the result of a function. It runs on the thread if the message is long."""
+        """Call `function` and return its result, using the conversion thread if the message is large."""
         if size_bytes <= THREAD_BYTES:
             return function(*arguments)
         return await self.running.loop.run_in_executor(self._thread, partial(function, *arguments))
 
     async def read(self, call: PlainCall, size_bytes: int, function: Callable[..., Any], *arguments: Any) -> Any:
-        """Return a request as a function converts it. Raise `CallFailed` for a long one whose caller is refused."""
+        """Parse a request with `function`. Raise `CallFailed` if it is large and `screen` rejects the caller."""
         if size_bytes > THREAD_BYTES and self.running.screen is not None:
             await self.running.screen(self.method.path, call)
         return await self.apart(size_bytes, function, *arguments)
 
     async def answer(self, call: PlainCall, request: Any, write: Write) -> None:
-        """Run the handler of a unary call, and give the call its formatted response."""
+        """Run a unary handler, and store its formatted response in `call`."""
         response = await self.method.behaviour(request, call)
         size_bytes = _size_bytes(response)
         self.running.converted_bytes += size_bytes
@@ -152,7 +152,7 @@ class PlainMethod:
             self.running.converted_bytes -= size_bytes
 
     async def written(self, response: Any, write: Write) -> bytes:
-        """Return a handler's response as `write` formats it. The response may be encoded already."""
+        """Format a handler's response with `write`. The response may be a message or encoded protobuf."""
         parts = (response,) if isinstance(response, bytes) else response
         messages = map(self._output_type.FromString, parts) if isinstance(parts, tuple) else (response,)
         body: bytes = await self.apart(_size_bytes(response), write, messages)
@@ -166,9 +166,9 @@ def _size_bytes(response: Message | bytes | Parts) -> int:
 
 
 def joined_json(parts: Iterator[dict[str, Any]], encode: Callable[[object], bytes]) -> bytes:
-    """Return one object with the fields of all parts, and their lists joined. Raise `CallFailed` if it is too long.
+    """Merge parts into one JSON object, concatenating their lists. Raise `CallFailed` if it is too large.
 
-    Parts are encoded one by one: as Python's objects they take twenty times their length.
+    Parts are encoded one at a time, because as Python objects they use twenty times their encoded size.
     """
     first, second = next(parts), next(parts, None)
     if second is None:
@@ -188,7 +188,7 @@ def joined_json(parts: Iterator[dict[str, Any]], encode: Callable[[object], byte
 
 
 def _unanswered() -> CallFailed:
-    """Return the error for a response beyond the limit. Its code is no refusal: a write may be applied."""
+    """Return the error for an oversized response. Its code must not imply that a write was rejected."""
     reason = f"the request was executed, but HTTP responses are limited to {MAX_RESPONSE_BYTES} bytes: read fewer keys"
     return CallFailed(StatusCode.UNAVAILABLE, reason)
 
@@ -209,7 +209,7 @@ def check_objects(body: bytes) -> None:
     if body.count(b",") <= MAX_OBJECTS:
         return
     too_many = f"it has more than {MAX_FIELDS} fields, or more than {MAX_OBJECTS} items in lists"
-    # Each string is the name of a field, the value of one, or an item.
+    # Each string is a field name, a field value or a list item.
     max_strings = 2 * MAX_FIELDS + MAX_OBJECTS
     bare, strings = _STRING.subn(b"", body, max_strings + 1)
     fields = bare.count(b":")
