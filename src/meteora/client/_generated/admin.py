@@ -1,5 +1,5 @@
 # Generated from aio/admin.py by `make fix`: never edit it.
-"""Requests of operators by the blocking client: members, users and roles, backups."""
+"""Administrative requests of the blocking client: membership, users and roles, backups."""
 
 import math
 from collections.abc import Callable, Generator
@@ -67,7 +67,7 @@ from meteora.pb.etcd import rpc_pb2
 
 
 class Administration:
-    """The part of a client that operators use."""
+    """The client's administrative methods."""
 
     _calls: Calls
 
@@ -75,8 +75,8 @@ class Administration:
         """Remove a node from the cluster. Return whether it was a member at the time of the call.
 
         Raises `ChangeRefused` with the reason if the cluster can't remove it. With `force`, the cluster removes it even
-        if the remaining active members are no majority. Then no request is served until enough members are back, and
-        the call raises `OutcomeUnknown`, because no majority can confirm it.
+        if the remaining active members don't form a quorum. In that case, the cluster is unavailable until enough
+        members return, and the call raises `OutcomeUnknown` because the removal can't be committed.
         """
         calls = self._calls
         deadline_seconds = calls.clock() + calls.timeout_seconds
@@ -86,24 +86,24 @@ class Administration:
         return removal.has_removed(reply)
 
     def add_member(self, node_id: int, raft_address: str) -> None:
-        """Announce a node, which may then join. Necessary if auth is enabled and peers have no certificates.
+        """Register a node so that it can join. Required if auth is enabled and peers have no certificates.
 
-        The node joins as a learner, and becomes a voter automatically when it has caught up.
+        The node joins as a learner, and is promoted to voter automatically when it has caught up.
         """
         context = common_pb2.NodeAddress(raft_address=raft_address).SerializeToString()
         request = raft_pb2.ConfChange(change_type=raft_pb2.AddNode, node_id=node_id, context=context)
         self._calls.ask(CHANGE_CONFIG, request)
 
     def transfer(self, node_id: int) -> None:
-        """Make another voter the leader. Return when it leads.
+        """Transfer leadership to another voter, and wait until it is the leader.
 
-        Raises `ChangeRefused` with the reason if it can't: it is not a member, a learner, or unreachable.
+        Raises `ChangeRefused` with the reason if the node is a learner, is unreachable, or is not a member.
         """
         request = raft_pb2.TransferReq(node_id=node_id)
         self._calls.ask(TRANSFER_LEADERSHIP, request)
 
     def status(self) -> ClusterStatus:
-        """Return the members, the leader, and the progress of each node that answers. One node is enough for this."""
+        """Return the members, the leader, and the progress of each reachable node. One reachable node is enough."""
         calls, request = self._calls, common_pb2.Null()
         each_seconds = min(STATUS_SECONDS, calls.timeout_seconds / 2)
         first = calls.ask(NODE_STATUS, request, calls.timeout_seconds - each_seconds)
@@ -113,9 +113,9 @@ class Administration:
     def usage(
         self, prefix: bytes | str = b"", *, depth: int = 1, separator: bytes | str = b"/", limit: int = 20
     ) -> Usage:
-        """Return keys and bytes by prefix, for the `limit` largest ones that have `depth` parts more than `prefix`.
+        """Return the key counts and sizes of the `limit` largest prefixes that are `depth` levels below `prefix`.
 
-        It needs read access to `prefix`. `timeout_seconds` does not limit the count.
+        Requires read access to `prefix`. `timeout_seconds` does not apply to the scan.
         """
         request = inspection_pb2.UsageReq(prefix=as_bytes(prefix), grouping=grouping_of(separator, depth, limit))
         last = inspection_pb2.UsageReply()
@@ -133,39 +133,39 @@ class Administration:
         separator: bytes | str = b"/",
         limit: int = 10,
     ) -> Activity:
-        """Count the requests of all members for up to a minute, and return the busiest clients and prefixes.
+        """Sample requests on all members for `seconds` (at most 60), and return the busiest clients and prefixes.
 
-        It needs the role root. `by_bytes` ranks them by bytes, not by requests.
+        Requires the root role. `by_bytes` ranks by bytes instead of request count.
         """
         calls = self._calls
-        # The busiest of the cluster need not be the busiest of a node.
+        # Request extra rows: the cluster's top rows are not necessarily among each node's top rows.
         grouping = grouping_of(separator, depth, 10 * checked_limit("limit", limit))
         milliseconds = math.ceil(checked_seconds("seconds", seconds) * 1000)
         request = inspection_pb2.TopReq(milliseconds=milliseconds, grouping=grouping, by_bytes=by_bytes)
         answers = calls.ask_all(TOP, request, seconds + calls.timeout_seconds)
         return activity_of(request, answers, calls.routes.members, limit)
 
-    # Users and roles. With auth enabled, all methods but `users_status` need the role root. But each user may read its
-    # own data and roles. A malformed request raises `ChangeRefused`.
+    # Users and roles. With auth enabled, all methods except `users_status` require the root role, but users may read
+    # their own account and roles. A malformed request raises `ChangeRefused`.
 
     def users_status(self) -> UsersStatus:
-        """Return whether auth is enabled."""
+        """Return whether auth is enabled, and the auth revision."""
         reply = self._calls.ask(AUTH_STATUS, common_pb2.Null())
         return UsersStatus(reply.enabled, reply.revision)
 
     def enable_users(self) -> None:
-        """Enable auth: each request needs a login.
+        """Enable auth, so that clients must authenticate.
 
-        The user root must have the role root, and a password unless the nodes use `--cert-users`.
+        The root user must have the root role, and a password unless the nodes use `--cert-users`.
         """
         self._calls.ask(AUTH_ENABLE, common_pb2.Null())
 
     def disable_users(self) -> None:
-        """Disable auth. Users and roles are kept; all tokens end."""
+        """Disable auth and invalidate all tokens. Users and roles are kept."""
         self._calls.ask(AUTH_DISABLE, common_pb2.Null())
 
     def users(self) -> tuple[str, ...]:
-        """Return the names of all users, ascending."""
+        """Return all user names, sorted."""
         return tuple((self._calls.ask(USER_LIST, common_pb2.Null())).names)
 
     def add_user(self, name: str, password: str = "") -> None:
@@ -173,27 +173,27 @@ class Administration:
         self._calls.ask(USER_ADD, auth_pb2.UserAddReq(name=name, password=as_text(password)))
 
     def delete_user(self, name: str) -> None:
-        """Remove a user. Its tokens end at once."""
+        """Delete a user, and invalidate the user's tokens immediately."""
         self._calls.ask(USER_DELETE, auth_pb2.UserReq(name=name))
 
     def change_password(self, name: str, password: str) -> None:
-        """Change the password of a user. Its tokens end at once."""
+        """Change a user's password, and invalidate the user's tokens immediately."""
         self._calls.ask(USER_CHANGE_PASSWORD, auth_pb2.UserAddReq(name=name, password=as_text(password)))
 
     def roles_of(self, name: str) -> tuple[str, ...]:
-        """Return the roles of a user, ascending."""
+        """Return a user's roles, sorted."""
         return tuple((self._calls.ask(USER_GET, auth_pb2.UserReq(name=name))).roles)
 
     def grant_role(self, name: str, role: str) -> None:
-        """Give a user a role."""
+        """Grant a role to a user."""
         self._calls.ask(USER_GRANT_ROLE, auth_pb2.UserRoleReq(name=name, role=role))
 
     def revoke_role(self, name: str, role: str) -> None:
-        """Take a role from a user."""
+        """Revoke a role from a user."""
         self._calls.ask(USER_REVOKE_ROLE, auth_pb2.UserRoleReq(name=name, role=role))
 
     def roles(self) -> tuple[str, ...]:
-        """Return the names of all roles, ascending."""
+        """Return all role names, sorted."""
         return tuple((self._calls.ask(ROLE_LIST, common_pb2.Null())).names)
 
     def add_role(self, role: str) -> None:
@@ -201,27 +201,27 @@ class Administration:
         self._calls.ask(ROLE_ADD, auth_pb2.RoleReq(role=role))
 
     def delete_role(self, role: str) -> None:
-        """Remove a role, also from all users with this role."""
+        """Delete a role, and revoke it from all users."""
         self._calls.ask(ROLE_DELETE, auth_pb2.RoleReq(role=role))
 
     def permissions_of(self, role: str) -> tuple[Permission, ...]:
-        """Return the permissions of a role; none for the role root, which permits everything."""
+        """Return a role's permissions. The result is empty for the root role, which permits everything."""
         return permissions_of(self._calls.ask(ROLE_GET, auth_pb2.RoleReq(role=role)))
 
     def grant_permission(self, role: str, permission: Permission) -> None:
-        """Give a role access to keys. This replaces its permission on exactly this range."""
+        """Grant a role access to a key range, replacing any permission it has on exactly that range."""
         request = auth_pb2.RolePermissionReq(role=role, permission=permission.to_message())
         self._calls.ask(ROLE_GRANT_PERMISSION, request)
 
     def revoke_permission(self, role: str, key: bytes, range_end: bytes = b"") -> None:
-        """Take from a role its permission on exactly this range."""
+        """Revoke a role's permission on exactly this key range."""
         permission = auth_pb2.Permission(key=key, range_end=range_end)
         self._calls.ask(ROLE_REVOKE_PERMISSION, auth_pb2.RolePermissionReq(role=role, permission=permission))
 
-    # History and leases: for clusters with revisions.
+    # History and leases. These methods require a cluster that supports revisions.
 
     def compact(self, revision: int) -> None:
-        """Remove the history before a revision. The cluster itself removes history beyond `--history`."""
+        """Discard the history before `revision`. The cluster also compacts automatically, as set by `--history`."""
         self._calls.write(COMPACT, rpc_pb2.CompactionRequest(revision=checked_int("revision", revision)))
 
     def leases(self) -> tuple[LeaseStatus, ...]:
@@ -232,15 +232,16 @@ class Administration:
         return tuple(lease_status(each) for each in found if each.TTL >= 0)
 
     def revoke_lease(self, lease_id: int) -> None:
-        """End a lease now, and delete its keys."""
+        """Revoke a lease, and delete its keys."""
         self._calls.write(LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=lease_id))
 
     def backup(self, *, serializable: bool = False) -> Generator[BackupPart, None, None]:
-        """Yield a backup file in parts. It has all data of the cluster, with every write acknowledged before.
+        """Yield a backup file in chunks. It contains all data, including every write acknowledged before the call.
 
-        The file is complete only if the iteration ends without an error. `BackupDamaged` means that a part was changed
-        in transit, and `NotApplied` that the connection was lost. `timeout_seconds` does not limit the iteration. With
-        `serializable`, the backup has the data of the first node that answers, and needs no majority.
+        The file is complete only if the iteration ends without an error. Raises `BackupDamaged` if the data was
+        corrupted in transit, and `NotApplied` if the connection was lost. `timeout_seconds` does not apply to the
+        transfer. With `serializable`, the backup needs no quorum and contains the possibly stale data of the first node
+        that responds.
         """
         request = maintenance_pb2.BackupReq(serializable=serializable)
         check = BackupCheck()
@@ -261,16 +262,16 @@ class Administration:
         without_leased: bool = False,
         on_leased_included: Callable[[int | None], object] | None = None,
     ) -> Generator[tuple[bytes, bytes], None, None]:
-        """Yield all keys that begin with `prefix` and their values, in order, as they were at one instant.
+        """Yield all keys that start with `prefix` and their values, in key order, from one consistent snapshot.
 
-        None is the same as an empty prefix. Errors, time and `serializable` are as for `backup`; `revision` and `at` as
-        for `get`.
+        None is the same as an empty prefix. Connection errors, the timeout and `serializable` work as in `backup`;
+        `revision` and `at` work as in `get`.
 
-        A copy of a key has no lease, so a copy of a lock's key holds the lock forever. An export of the past, or with
-        `without_leased`, leaves out the keys with a lease, and passes their number to `on_leased`. Any other export
-        includes them, and passes their number to `on_leased_included`, which logs a warning by default. The call comes
-        at the end, and only if there are such keys. If the node's release can't count them, the number is None,
-        and `without_leased` raises `NotSupported`.
+        Leases are not exported, so an imported lock key would hold its lock forever. With `revision`, `at` or
+        `without_leased`, the export omits leased keys and passes their count to `on_leased`. Otherwise it includes them
+        and passes their count to `on_leased_included`, which logs a warning by default. The callback runs at the end,
+        unless the count is 0. If the node's release can't count leased keys, the count is None, and `without_leased`
+        raises `NotSupported`.
         """
         revision = past_revision(self._calls, revision, at)
         request = maintenance_pb2.ExportReq(
@@ -278,7 +279,7 @@ class Administration:
         )
         if not revision:
             request.without_leased = without_leased
-        # An empty part stands for the answer of an earlier release without keys.
+        # An older release sends no chunk if there are no keys. Treat that as an empty chunk.
         part, has_keys = maintenance_pb2.ExportPart(), False
         with closing(self._calls.stream(EXPORT, request)) as parts:
             for part in parts:

@@ -1,8 +1,8 @@
 # Generated from aio/calls.py by `make fix`: never edit it.
-"""The requests of one client, with all their attempts.
+"""Request execution and retries for one client.
 
-This file contains only code that waits.
-`meteora.client.core` makes the decisions for both clients.
+This file contains only code that waits for I/O.
+The logic that both clients share is in `meteora.client.core`.
 """
 
 import random
@@ -66,17 +66,17 @@ from meteora.rpc.client.call import NO_ANSWER
 
 
 class Calls:
-    """Makes the requests of one client. Raises `RequestError`."""
+    """The request executor of one client. Failed requests raise `RequestError`."""
 
     clock = staticmethod(monotonic)
-    """Seconds by a clock that only goes ahead."""
+    """A monotonic clock, in seconds."""
     lease_clock = staticmethod(seconds_awake_or_not)
-    """Seconds by a clock that goes on while this machine sleeps, as the cluster's time for a lease does."""
+    """A clock, in seconds, that keeps running while this machine is suspended, as a lease's TTL does."""
     chance = staticmethod(random.random)
-    """A number from 0 to 1 that spreads pauses."""
+    """A source of random numbers from 0 to 1, for backoff jitter."""
 
     def __init__(self, target: Target, login: Login, timeout_seconds: float, routes: Routes | None = None) -> None:
-        """`timeout_seconds` is the limit for all attempts of a request together. Callers can share `routes`."""
+        """Create an executor. `timeout_seconds` covers all attempts of a request. `routes` may be shared."""
         self.target = target
         self.login = login
         routes = routes or Routes(target.endpoints)
@@ -92,12 +92,12 @@ class Calls:
         return value_of(self.call(GET, lambda _: request, first=first))
 
     def get_serializable(self, key: bytes, first: FirstAttempt | None = None) -> SerializableRead:
-        """Return the value of a key on the first node that answers."""
+        """Return the value of a key from the first node that responds."""
         request = kv_pb2.GetReq(key=key, serializable=True)
         return serializable_read(self.call(SERIALIZABLE_GET, lambda _: request, first=first))
 
     def put(self, key: bytes, value: bytes, first: FirstAttempt | None = None) -> int:
-        """Set a key. Return the revision, or 0 if the cluster has none."""
+        """Set a key. Return the revision, or 0 if the cluster reports none."""
         with self.request_ids.issue(first.name if first else None) as name:
             reply = self.call(
                 PUT if len(value) <= MAX_BATCH_BYTES else LONG_PUT,
@@ -107,7 +107,7 @@ class Calls:
         return reply.revision
 
     def delete(self, key: bytes, first: FirstAttempt | None = None) -> int:
-        """Remove a key. Return the revision, or 0 if the cluster has none."""
+        """Delete a key. Return the revision, or 0 if the cluster reports none."""
         with self.request_ids.issue(first.name if first else None) as name:
             reply = self.call(
                 DELETE, lambda retry: kv_pb2.DeleteReq(key=key, request_id=name(retry), tell_revision=True), first=first
@@ -117,7 +117,7 @@ class Calls:
     def ask(
         self, method: Method[RequestT, AnswerT], request: RequestT, timeout_seconds: float | None = None
     ) -> AnswerT:
-        """Return the reply to a request that may be sent repeatedly as it is."""
+        """Send a request that can be retried unchanged, and return the reply."""
         return self.call(method, lambda _: request, timeout_seconds)
 
     def write(
@@ -127,9 +127,9 @@ class Calls:
         timeout_seconds: float | None = None,
         metadata: Sequence[Header] = (),
     ) -> AnswerT:
-        """Return the reply to a write by etcd's API. It is applied once at most, however often it is sent.
+        """Send a write with a request id in its metadata, and return the reply. The write is applied at most once.
 
-        If `request` is a function, each attempt sends what that returns at its instant.
+        If `request` is a function, each attempt calls it to build the message.
         """
         make = request if callable(request) else lambda: request
         metadata = (*metadata, *reserve_metadata.get())
@@ -146,9 +146,9 @@ class Calls:
         metadata: Callable[[bool], Sequence[Header]] | None = None,
         first: FirstAttempt | None = None,
     ) -> AnswerT:
-        """Return the reply to one request.
+        """Send a request with retries, and return the reply.
 
-        `request` and `metadata` make the message; their argument says whether an earlier attempt may have been applied.
+        `request` and `metadata` build the message. Their argument is True if an earlier attempt may have been applied.
         """
         timeout_seconds = self.timeout_seconds if timeout_seconds is None else timeout_seconds
         began_at = self.clock() if first is None else first.began_at
@@ -179,9 +179,9 @@ class Calls:
             raise
 
     def refresh_members(self, endpoint: str, seconds: float) -> bool:
-        """Learn the members from a node that has a leader, and return whether that worked. An etcd's are of no use.
+        """Refresh the member list from a node that has a leader. Return whether it succeeded; always False for etcd.
 
-        A failure does not count against the node: the request may only have waited behind a slow transfer.
+        A failure does not count against the node, because the request may only have been queued behind a slow transfer.
         """
         routes = self.routes
         if routes.etcd_id or seconds <= 0:
@@ -199,26 +199,26 @@ class Calls:
         return True
 
     def find_serving_node(self) -> None:
-        """Send an empty transaction, which needs a leader and a login, but no permission.
+        """Find a working node by sending an empty transaction, which needs a leader and a login but no permission.
 
-        An interrupted request neither leaves a silent node nor ends its login, and a program's time limit may interrupt
-        them all. This one has its whole timeout.
+        An interrupted request neither fails over from an unresponsive node nor completes its login, and an application
+        timeout may interrupt every request. This background request runs with the full timeout.
         """
         routes = self.routes
         for endpoint in filter(routes.is_answering, routes.order(self.clock())[1:]):
-            routes.doubt(endpoint)  # Its status names the leader, and a transaction's response does not.
+            routes.doubt(endpoint)  # A status reply identifies the leader; a transaction response does not.
         for is_read in (True, False) if routes.preferred else (False,):
             with suppress(RequestError):
                 self.call(replace(READ_TRANSACTION, is_read=is_read), lambda _: rpc_pb2.TxnRequest())
 
     def _probe(self, attempts: Attempts, attempt: Attempt) -> raft_pb2.NodeStatusReply | Failure:
-        """Return the status of a node. If it is not of the client's cluster, choose the cluster again."""
+        """Return a node's status. If the node is not in the client's cluster, run cluster selection."""
         routes, deadline_seconds = self.routes, self.clock() + attempt.timeout_seconds
         status = self._send(attempt, NODE_STATUS, common_pb2.Null)
         if not isinstance(status, Failure):
             routes.refreshed_at = self.clock()
         if isinstance(status, Failure) and status.is_foreign:
-            # Another cluster may refuse the login, which must not end the request.
+            # Another cluster may reject the login, which must not fail the request.
             found = self._send(attempt, PROBE, common_pb2.Null)
             status = status if isinstance(found, Failure) else found
         elif isinstance(status, Failure) and status.is_unimplemented:
@@ -238,13 +238,13 @@ class Calls:
             result, has_leader = self._send(attempt, alone, rpc_pb2.MemberListRequest), False
         if not isinstance(result, Failure):
             return etcd_status(result, endpoint, routes.endpoints, has_leader=has_leader)
-        # An etcd among the endpoints of a Meteora cluster may refuse the login, which must not end the request.
+        # An etcd server among a Meteora cluster's endpoints may reject the login, which must not fail the request.
         return Failure(AttemptOutcome.UNSERVED, result.reason) if routes.cluster_id != routes.etcd_id else result
 
     def survey(
         self, method: Method[common_pb2.Null, raft_pb2.NodeStatusReply], endpoints: Sequence[str], seconds: float
     ) -> Survey:
-        """Ask all these endpoints for their status, at once."""
+        """Request the status of all `endpoints` concurrently."""
         survey = self._send_each(endpoints, method, common_pb2.Null(), seconds)
         for endpoint, result in survey.items():
             if isinstance(result, Failure) and result.is_unimplemented:
@@ -254,8 +254,8 @@ class Calls:
     def ask_all(
         self, method: Method[RequestT, ReplyT], request: RequestT, seconds: float
     ) -> dict[str, ReplyT | Failure]:
-        """Ask the user's endpoints and all members at once. Raise the error of the first if none answers."""
-        # This learns the members.
+        """Send a request to all configured endpoints and members concurrently. Raise the first error if all fail."""
+        # Discover the members first.
         self.ask(replace(NODE_STATUS, name=method.name), common_pb2.Null())
         answers = self._send_each(self.routes.endpoints, method, request, seconds)
         failures = [each for each in answers.values() if isinstance(each, Failure)]
@@ -266,11 +266,11 @@ class Calls:
     def _send_each(
         self, endpoints: Sequence[str], method: Method[RequestT, ReplyT], request: RequestT, seconds: float
     ) -> dict[str, ReplyT | Failure]:
-        """Send a request to these endpoints at once, and again after a login to those that reject the token."""
+        """Send a request to all `endpoints` concurrently. If any reject the token, log in and retry them."""
         token = self.login.token
         results = self.pool.send_each(dict(enumerate(endpoints)), method, request, seconds)
         rejected = {index: endpoints[index] for index, result in results.items() if self.login.is_needed(result)}
-        # A request that names no cluster may have reached another one.
+        # A request without a cluster id may have reached another cluster.
         if rejected and method.names_cluster:
             attempt = Attempt(rejected[min(rejected)], 0.0, seconds, True, False)
             if failure := self._log_in(attempt, token):
@@ -307,7 +307,7 @@ class Calls:
         else:
             result = self._transmit(attempt, method, request, left_seconds, metadata)
         if isinstance(result, Failure) and self.login.is_needed(result):
-            # Another request's login has failed, or the token expired on its way. Only a refused login is final.
+            # Another request's login failed, or the token expired in flight. Only a rejected login is final.
             return Failure(AttemptOutcome.NOT_APPLIED, result.reason)
         return result
 
@@ -329,7 +329,7 @@ class Calls:
         request: Callable[[], RequestT],
         timeout_seconds: float,
     ) -> ReplyT | Failure:
-        """Send a request once, by etcd's API."""
+        """Send a request once to an etcd server, translating it to etcd's API if necessary."""
         token, translation = self.login.etcd_token(self.clock()), TRANSLATIONS.get(method.path)
         result = self.pool.send(
             attempt.endpoint,
@@ -343,14 +343,14 @@ class Calls:
         if not isinstance(result, Failure):
             return cast("ReplyT", translation.reply(result) if translation else result)
         if result.reason == NO_ANSWER:
-            # A token names a log entry, and an etcd waits for that one: after a restore, in vain.
+            # A token contains a log index that etcd waits for. After a restore, etcd may never reach that index.
             self.login.forget(token)
         return result
 
     def _log_in(self, attempt: Attempt, token: str) -> Failure | None:
         """Replace a token that a node has rejected. Return the failure of the login; None if it succeeded."""
         login, endpoint, deadline_seconds = self.login, attempt.endpoint, self.clock() + attempt.timeout_seconds
-        # A login at a lost node must not hold up requests at other nodes, or those with less time.
+        # A login at an unreachable node must not block requests to other nodes, or requests with shorter timeouts.
         with self.pool.turn(endpoint, attempt.timeout_seconds):
             if login.token != token:
                 return None
@@ -365,11 +365,11 @@ class Calls:
             return login.took(self.pool.send(endpoint, AUTHENTICATE, lambda: login.request, seconds), token)
 
     def stream(self, method: Method[RequestT, ReplyT], request: RequestT) -> Generator[ReplyT, None, None]:
-        """Yield the replies of the first node that begins to answer."""
+        """Yield the streamed replies from the first node that starts responding."""
         before = self.routes.order(self.clock(), is_read=method.is_read)
-        # A stream that has begun is never repeated, so make sure of the cluster.
+        # A stream is never retried once it has started, so verify the cluster first.
         self.ask(replace(NODE_STATUS, name=method.name, is_read=method.is_read), common_pb2.Null())
-        # The node that the user has named stays before a leader that it has reported.
+        # Keep the configured endpoint ahead of a leader that it has just reported.
         endpoints = dict.fromkeys((*filter(self.routes.is_answering, before), *self.routes.order(self.clock())))
         attempts = StreamAttempts(method.name, list(endpoints))
         for endpoint in attempts:

@@ -30,35 +30,36 @@ class Client(Reader, Writer, History, Coordination, Administration):
         with Client("10.0.0.1:5000,10.0.0.2:5000") as client:
             client.put("key", b"value")
 
-    `endpoints` are KV addresses of any members, one string with commas or several strings. The client learns the other
-    members and the leader from the responses. It sends a request to one member after another until one answers, for
-    `timeout_seconds` at most. A repeated write is applied once. Keys and values are bytes, or text that becomes UTF-8.
+    `endpoints` are the KV addresses of one or more members, as a comma-separated string or a sequence of strings. The
+    client discovers the other members and the leader from responses. It retries a request on other members until it
+    succeeds or `timeout_seconds` has passed. A retried write is applied at most once. Keys and values are bytes, or
+    strings, which are encoded as UTF-8.
 
-    The cluster can also be an etcd, 3.5 or later. Then `endpoints` must name all members, and a write without an answer
-    is repeated only if it changes a key on the condition of its revision.
+    The client also works with etcd 3.5 or later. In that case, `endpoints` must list all members, and a put, delete or
+    transaction with an unknown outcome is retried only if it is a compare-and-swap on a key's revision.
 
-    `prefer` names endpoints that get reads, watches and backups before the leader does, such as a read replica nearby.
+    `prefer` lists endpoints to try before the leader for reads, watches and backups, such as a nearby read replica.
 
-    With `tls`, or with endpoints that begin with https://, it connects by TLS. With `username` and `password`, it logs
-    in when a node requires it, and again when the token has expired.
+    The client uses TLS if `tls` is set or the endpoints start with https://. With `username` and `password`, it logs in
+    when a node requires authentication, and again when the token expires.
 
-    A request may raise these errors of `meteora.errors`:
+    A request may raise these errors from `meteora.errors`:
 
-    - `InvalidRequest`: the request exceeds a limit.
-    - `NotApplied`: no node served the request in time. Nothing was done.
-    - `Overloaded`: the cluster is overloaded. Nothing was done.
-    - `OutcomeUnknown`: a write got no answer in time. It may have been applied, or may still be.
-    - `Unauthenticated`: auth is enabled, and this client has no username and password, or wrong ones.
-    - `PermissionDenied`: no role of the user permits the request. Nothing was done.
+    - `InvalidRequest`: the request is malformed or exceeds a limit.
+    - `NotApplied`: no node served the request in time. The request had no effect.
+    - `Overloaded`: the cluster is overloaded. The request had no effect.
+    - `OutcomeUnknown`: a write got no response in time. It may have been applied, or may be applied later.
+    - `Unauthenticated`: auth is enabled, and the client's credentials are missing or wrong.
+    - `PermissionDenied`: none of the user's roles permits the request. The request had no effect.
 
-    And these of `meteora.client`:
+    It may also raise these errors from `meteora.client`:
 
-    - `NotSupported`: the request needs Meteora and the cluster is an etcd, or it needs a later release.
-    - `Conflict`: a condition of the request does not hold. Nothing was done.
+    - `NotSupported`: the cluster runs etcd or an older Meteora release, and lacks the feature.
+    - `Conflict`: a condition of the request does not hold. The request had no effect.
 
-    The client looks names up at each new connection, and tries all their addresses. Copies and pickles of it have its
-    settings, the password included. After a process is restored several times from one saved memory image, make a new
-    client: two restored processes could number their first writes alike.
+    The client resolves host names for each new connection, and tries all their addresses. A copied or pickled client
+    contains all settings, including the password. If you restore several processes from one memory snapshot, create a
+    new client in each: otherwise their first writes could use the same request ids.
     """
 
     def __init__(
@@ -71,10 +72,10 @@ class Client(Reader, Writer, History, Coordination, Administration):
         tls: TlsConfig | None = None,
         prefer: str | Sequence[str] = (),
     ) -> None:
-        """Make a client. It connects when it makes its first request.
+        """Create a client. It connects on its first request.
 
-        Raises `ConfigurationError` for a malformed endpoint or timeout, a username without a password, or certificates
-        that can't be used.
+        Raises `ConfigurationError` for a malformed endpoint or timeout, a username without a password, or unusable
+        certificates.
         """
         self._login = Login(username, password, has_certificate=tls is not None and tls.cert_file is not None)
         checked_seconds("timeout_seconds", timeout_seconds)
@@ -93,16 +94,16 @@ class Client(Reader, Writer, History, Coordination, Administration):
 
     @classmethod
     def from_env(cls, **options: Any) -> Self:
-        """Make a client from the variables that the commands read. `options` of the constructor override them.
+        """Create a client from the CLI's environment variables. Constructor arguments in `options` override them.
 
-        They are `METEORA_ENDPOINTS` and `METEORA_PREFER`; `METEORA_CACERT`, `METEORA_CERT`, `METEORA_KEY` and
+        The variables are `METEORA_ENDPOINTS` and `METEORA_PREFER`; `METEORA_CACERT`, `METEORA_CERT`, `METEORA_KEY` and
         `METEORA_SERVER_NAME`; and `METEORA_USER` with `METEORA_PASSWORD_FILE` or `METEORA_PASSWORD`. Raises
-        `ConfigurationError`.
+        `ConfigurationError` for invalid settings.
         """
         return cls(**with_environment(options))
 
     def __reduce__(self) -> tuple[Callable[[], object], tuple[()]]:
-        """Let copies, pickled ones included, be new clients with the same settings."""
+        """Copy or pickle the client as a new client with the same settings."""
         return self._as_made, ()
 
     def __enter__(self) -> Self:
@@ -116,13 +117,14 @@ class Client(Reader, Writer, History, Coordination, Administration):
     def get(
         self, key: bytes | str, *, serializable: bool = False, revision: int | None = None, at: Time | None = None
     ) -> bytes | None:
-        """Return the value of `key`, at least as new as each write acknowledged before the call; None if there is none.
+        """Return the value of `key`, or None if the key does not exist.
 
-        With `serializable`, the value may be older, and a node needs no majority: see `get_serializable`.
+        By default, the read is linearizable: it reflects every write acknowledged before the call. With `serializable`,
+        the read needs no quorum, but the value may be stale: see `get_serializable`.
 
-        With `revision`, or `at` a time such as "15m ago", it is the value of that moment, and needs a majority. Raises
-        `HistoryGone` if the cluster no longer has that moment. Gives a `RuntimeWarning` if the time is uncertain by
-        over two seconds.
+        To read a past value, pass a `revision`, or a time such as `at="15m ago"`. This needs a quorum. Raises
+        `HistoryGone` if the history no longer reaches back that far. Emits a `RuntimeWarning` if the time is uncertain
+        by more than two seconds.
         """
         if revision is not None or at is not None:
             entry = self.entry(key, revision=revision, at=at)
@@ -132,9 +134,9 @@ class Client(Reader, Writer, History, Coordination, Administration):
         return self._calls.get(as_bytes(key))
 
     def get_serializable(self, key: bytes | str) -> SerializableRead:
-        """Return the value of `key` on the first node that answers, and how old it may be.
+        """Return the value of `key` from the first node that responds, with a bound on its staleness.
 
-        The node answers at once from its own data, even without contact to the others. A second read may return an
+        The node responds immediately from its local data, even if it can't reach its peers. A later read may return an
         older value from another node.
         """
         return self._calls.get_serializable(as_bytes(key))
@@ -149,15 +151,16 @@ class Client(Reader, Writer, History, Coordination, Administration):
         lease: HasLeaseId | None = None,
         ttl_seconds: float | None = None,
     ) -> int:
-        """Set `key`. Return its new revision when the value is on the disks of a majority.
+        """Set `key`. Return its new revision once a quorum has the write on disk.
 
-        - `if_revision`: only if the key is at that revision. Raises `Conflict` otherwise.
-        - `if_absent`: only if there is no such key. Raises `Conflict` otherwise.
-        - `lease`: the key is deleted when the lease ends. Without one the key stays, even if it had a lease before.
-        - `ttl_seconds`: the key expires after this time. It is never early, and up to 2 s or a 16th of the time late.
+        - `if_revision`: write only if the key is at this revision. Raises `Conflict` otherwise.
+        - `if_absent`: write only if the key does not exist. Raises `Conflict` otherwise.
+        - `lease`: attach the key to this lease. A put without a lease detaches the key from its previous lease.
+        - `ttl_seconds`: expire the key after this time. Expiry is never early, and up to 2 s or 1/16 of the TTL late.
 
-        Without these options, clusters of all releases accept it, and the revision is 0 if the cluster has none, or if
-        a retry finds the first result gone: after 500 later writes of this client, or on a node older than 0.6.0.
+        A put without these options works with every release. It returns 0 if the cluster does not support revisions, or
+        if a retry can't recover the original result: after 500 later writes by this client, or on a node older than
+        0.6.0.
         """
         if if_absent or if_revision is not None or lease is not None or ttl_seconds is not None:
             return super().put(
@@ -166,20 +169,20 @@ class Client(Reader, Writer, History, Coordination, Administration):
         return self._calls.put(as_bytes(key), as_bytes(value))
 
     def delete(self, key: bytes | str, *, if_revision: int | None = None) -> int:
-        """Remove `key`, which need not exist. Return the revision when the change is on the disks of a majority.
+        """Delete `key` if it exists. Return the revision once a quorum has the write on disk.
 
-        With `if_revision`, only if the key is at that revision. Raises `Conflict` otherwise. Without it, clusters of
-        all releases accept the request, and the revision is 0 as for `put`.
+        With `if_revision`, delete the key only if it is at that revision, and raise `Conflict` otherwise. A delete
+        without this option works with every release, and returns 0 in the same cases as `put`.
 
-        Deleting a missing key returns the latest revision, as on etcd. An `undo` of that revision takes back another
-        write, which may be another client's.
+        Deleting a missing key returns the latest revision, as on etcd. An `undo` of that revision reverts a different
+        write, possibly another client's.
         """
         if if_revision is not None:
             return super().delete(key, if_revision=if_revision)
         return self._calls.delete(as_bytes(key))
 
     def delete_prefix(self, prefix: bytes | str) -> int:
-        """Remove all keys that begin with `prefix`, at one revision. Return how many there were."""
+        """Atomically delete all keys that start with `prefix`. Return the number of deleted keys."""
         begin = as_bytes(prefix)
         request = rpc_pb2.DeleteRangeRequest(key=begin or b"\x00", range_end=end_of_prefix(begin))
         return Count((self._calls.write(DELETE_RANGE, request)).deleted)

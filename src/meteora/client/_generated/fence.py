@@ -1,5 +1,5 @@
 # Generated from aio/fence.py by `make fix`: never edit it.
-"""Writes that are applied only while their lock is held."""
+"""Fenced writes, which are applied only while a lock is held."""
 
 from collections.abc import Sequence
 
@@ -13,23 +13,24 @@ from meteora.errors import printable
 
 
 class FencedWriter(Writer):
-    """A writer that holds a lock. The cluster rejects its writes if the lock is lost, even before it notices that."""
+    """A writer that holds a lock. The cluster rejects its writes as soon as the lock is lost."""
 
     def __init__(self, calls: Calls, name: str, lease_id: int, fence: int, key: str = "") -> None:
         self._calls = calls
         self.name = name
         self.lease_id = lease_id
-        """The lease that the lock ends with: `put(key, value, lease=lock)` lets a key end with the lock, too."""
+        """The id of the lock's lease. `put(key, value, lease=lock)` attaches a key to the same lease."""
         self.key = key or queue_key(name, lease_id)
-        """The holder's own key in the queue of the lock."""
+        """The holder's key in the lock's queue."""
         self.fence = fence
-        """A number that is higher than each earlier holder's. External resources can reject a lower number than the
-        last one."""
+        """The fencing token, which is higher than that of every earlier holder. An external resource can reject tokens
+        lower than the highest it has seen.
+        """
         self._home = Home()
 
     @property
     def held(self) -> Condition:
-        """The condition that the lock is held, for transactions of others."""
+        """A condition that is true while the lock is held, for use in other writers' transactions."""
         return Condition(self.key, created=self.fence)
 
     def _commit(self, writes: Sequence[Write], when: Sequence[Condition]) -> int:

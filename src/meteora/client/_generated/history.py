@@ -1,5 +1,5 @@
 # Generated from aio/history.py by `make fix`: never edit it.
-"""Reads of the history, and undo,."""
+"""History reads and undo."""
 
 from collections.abc import Generator
 from typing import Final
@@ -27,20 +27,20 @@ MAX_PAGE_CHANGES: Final = 1_000
 
 
 class History:
-    """A store that can return to its past."""
+    """The client's methods for history and undo."""
 
     _calls: Calls
 
     def history(
         self, key: bytes | str | None = None, *, prefix: bytes | str | None = None, limit: int | None = None
     ) -> Generator[PastChange, None, None]:
-        """Yield the changes of a key, or of all keys that begin with `prefix`, newest first; or the latest `limit`.
+        """Yield the changes to a key, or to all keys that start with `prefix`, newest first.
 
-        The iteration ends at the oldest change that the cluster keeps.
+        The iteration stops after `limit` changes, or at the oldest change that has not been compacted.
         """
         given = prefix if key is None else key
         if given is None or None not in (key, prefix):
-            raise ValueError('name one key or a prefix: history("a key") or history(prefix="settings/")')
+            raise ValueError('pass either a key or a prefix: history("a key") or history(prefix="settings/")')
         begin = as_bytes(given)
         end = end_of_prefix(begin) if key is None else b""
         request = history_pb2.HistoryReq(key=begin or (b"\x00" if key is None else b""), range_end=end)
@@ -56,14 +56,14 @@ class History:
     def plan_undo(
         self, revision: int | None = None, *, prefix: bytes | str | None = None, to: int | Time | None = None
     ) -> UndoPlan:
-        """Return the changes that take back one revision, or that return a prefix `to` a revision or a time.
+        """Plan an undo that reverts one `revision`, or restores `prefix` to the revision or time given in `to`.
 
             plan = client.plan_undo(prefix="settings/", to="15m ago")
             client.undo(plan)
 
-        Nothing is changed. Raises `HistoryGone` if the earlier state is compacted, and `InvalidRequest` if the plan
-        exceeds the limit of an undo. Also raises `InvalidRequest` if the time is uncertain by over two seconds and the
-        plan depends on that: the message names two revisions to choose between.
+        Planning changes no data. Raises `HistoryGone` if the earlier state is compacted, and `InvalidRequest` if the
+        plan exceeds the undo size limit. Also raises `InvalidRequest` if the time is uncertain by more than two seconds
+        and this affects the plan; the message then suggests two revisions to choose between.
         """
         calls, match = self._calls, None
         if revision is not None and prefix is None and to is None:
@@ -84,16 +84,16 @@ class History:
         return plan
 
     def undo(self, plan: UndoPlan, *, skip_changed: bool = False) -> int:
-        """Carry out a plan, all of it or nothing. Return the new revision; 0 if the plan changes no key.
+        """Apply a plan atomically. Return the new revision, or 0 if the plan changes no key.
 
-        Raises `UndoConflict` if others have changed its keys since the plan was made. It raises that also if the plan
-        has `changed` steps, unless `skip_changed` is set, which only the plan of one revision allows.
+        Raises `UndoConflict` if the plan's keys were modified after planning, or if the plan has `changed` steps and
+        `skip_changed` is not set. `skip_changed` is allowed only for a single-revision plan.
 
-        Deleting a missing key returns the latest revision, as on etcd. An `undo` of that revision takes back another
-        write, which may be another client's.
+        Deleting a missing key returns the latest revision, as on etcd. An `undo` of that revision reverts a different
+        write, possibly another client's.
         """
         if skip_changed and plan.prefix is not None:
-            raise ValueError("skip_changed is for one revision: the plan of a prefix takes back all newer changes")
+            raise ValueError("skip_changed is for one revision: a prefix plan reverts all newer changes")
         changed = [step.key for step in plan.steps if step.action == "changed"]
         if changed and not skip_changed:
             raise UndoConflict(changed, plan.to_revision + 1)
@@ -105,7 +105,7 @@ class History:
 
 
 def _has_other_plan(calls: Calls, plan: UndoPlan, match: Match) -> bool:
-    """Return whether an undo to any later candidate has another result."""
+    """Return whether an undo to any later candidate revision would give a different result."""
     changed = {as_bytes(step.key) for step in plan.steps if step.action != "leased"}
 
     def alters(change: history_pb2.Change) -> bool:

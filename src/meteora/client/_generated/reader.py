@@ -1,5 +1,5 @@
 # Generated from aio/reader.py by `make fix`: never edit it.
-"""Reads of entries."""
+"""Key and range reads."""
 
 import sys
 from contextlib import suppress
@@ -25,43 +25,43 @@ from meteora.pb.etcd import rpc_pb2
 FIRST_PAGE_ENTRIES: Final = 100
 MAX_PAGE_ENTRIES: Final = 10_000
 PAGE_BYTES: Final = 1 << 20
-"""Approximate size of a response. So the amount of data affects neither a node nor a request's time-out."""
+"""Target page size in bytes. Paging keeps a large range from overloading a node or exceeding the request timeout."""
 
 LONG_TIMEOUTS: Final = 20
-"""Times the client's timeout for a request that goes through the past of a whole prefix, however short its reply is."""
+"""Timeout multiplier for requests that scan the history of a whole prefix, which is slow even if the reply is small."""
 
 LISTINGS: Final = 10
-"""Attempts to read all pages before the cluster compacts the revision of the first one."""
+"""Maximum attempts to list a prefix. A listing restarts if its revision is compacted between pages."""
 
 _END_OF_TIME_MS: Final = (1 << 63) - 1
 
 
 class Reader:
-    """A store whose entries can be read."""
+    """The client's methods for reading entries."""
 
     _calls: Calls
 
     def entry(self, key: bytes | str, *, revision: int | None = None, at: Time | None = None) -> Entry | None:
-        """Return a key with its value and revision; None if there is no such key.
+        """Return a key with its value and revision, or None if the key does not exist.
 
-        The answer is at least as new as every write acknowledged before this call. With `revision` or `at`, it is
-        from the past, as that of `get`.
+        The read reflects every write acknowledged before the call. Pass `revision` or `at` to read a past state, as
+        with `get`.
         """
         return read_entry(self._calls, key, past_revision(self._calls, revision, at))
 
     def entries(
         self, prefix: bytes | str, *, limit: int | None = None, revision: int | None = None, at: Time | None = None
     ) -> list[Entry]:
-        """Return all keys that begin with `prefix`, in their order and at one revision; or the first `limit`.
+        """Return the entries whose keys start with `prefix`, in key order and at one revision, up to `limit`.
 
-        With `revision` or `at`, they are from the past, as the value of `get`.
+        Pass `revision` or `at` to read a past state, as with `get`.
         """
         return self._list(prefix, limit, revision, at, keys_only=False)
 
     def keys(
         self, prefix: bytes | str, *, limit: int | None = None, revision: int | None = None, at: Time | None = None
     ) -> list[str]:
-        """Return the keys of `entries`, without reading their values."""
+        """Return the same keys as `entries`, without their values."""
         return [entry.key for entry in self._list(prefix, limit, revision, at, keys_only=True)]
 
     def _list(
@@ -73,17 +73,17 @@ class Reader:
         return (read_entries(self._calls, prefix, most, keys_only=keys_only))[0]
 
     def leader(self, name: str) -> Entry | None:
-        """Return the entry of the client that leads, or has the lock, with its `value`; None if there is none."""
-        given: object = name  # Programs without types also pass a number or a UUID.
+        """Return the entry of the current leader or lock holder, including its `value`; None if there is none."""
+        given: object = name  # Untyped callers may pass a number or a UUID.
         return read_holder(self._calls, as_name(given if isinstance(given, str | bytes) else f"{given}"))
 
 
 def past_revision(calls: Calls, revision: int | None, at: Time | None) -> int:
-    """Return the revision that a caller names by one of the two; 0 for neither. Raises `HistoryGone`."""
+    """Resolve `revision` or `at` to a revision; return 0 if both are None. May raise `HistoryGone`."""
     if at is None:
         return 0 if revision is None else checked_revision("revision", revision)
     if revision is not None:
-        raise ConfigurationError("a revision and a time exclude each other: give one of them")
+        raise ConfigurationError("a revision and a time are mutually exclusive: give one of them")
     match = match_time(calls, at)
     if not match.is_certain:
         warn(match.warning())
@@ -91,7 +91,7 @@ def past_revision(calls: Calls, revision: int | None, at: Time | None) -> int:
 
 
 def match_time(calls: Calls, at: Time) -> Match:
-    """Return the revisions that may have been the latest at a time. Raises `HistoryGone`."""
+    """Return the candidate revisions for time `at`. Raise `HistoryGone` if it predates the history."""
     now = datetime.now(UTC)
     time = past_time(at, now)
     unix_ms = round(time.timestamp() * 1000)
@@ -107,20 +107,20 @@ def match_time(calls: Calls, at: Time) -> Match:
     after = _ask_times(calls, after_ms + SAME_MARK_MS, latest.revision)
     # This host's clock may be behind the cluster's.
     read_ms = max(now.timestamp() * 1000, after.unix_ms[0])
-    # A thinning between the requests may have dropped the selected mark.
+    # The timeline may have been thinned between the requests, which can drop the selected mark.
     before = revision, before_ms if before_ms < after_ms else 0
     return match_of(unix_ms, before, (after.revision, after_ms), read_ms, reply.outage_ms)
 
 
 def _ask_times(calls: Calls, unix_ms: int, *revisions: int) -> maintenance_pb2.RevisionTimesReply:
-    """Return the revision at a time, and the times of some revisions."""
+    """Request the revision at `unix_ms`, and the timestamps of `revisions`."""
     request = maintenance_pb2.RevisionTimesReq(at_unix_ms=unix_ms, revisions=revisions, include_outage=True)
     return calls.ask(REVISION_TIMES, request)
 
 
 def long_timeout(calls: Calls, name: str) -> float:
-    """Return the seconds for such a request, once a node answers. Without any, raise in the usual time."""
-    with suppress(NotSupported):  # An etcd has answered.
+    """Return the timeout in seconds for a history scan. Fail within the normal timeout if no node responds."""
+    with suppress(NotSupported):  # The server is etcd, and it responded.
         calls.ask(replace(NODE_STATUS, name=name), common_pb2.Null())
     return LONG_TIMEOUTS * calls.timeout_seconds
 
@@ -132,7 +132,7 @@ def read_entry(calls: Calls, key: bytes | str, revision: int = 0) -> Entry | Non
 
 
 def read_holder(calls: Calls, name: str) -> Entry | None:
-    """Return the entry of the client that has a lock; None if it is free."""
+    """Return the lock holder's entry, or None if the lock is free."""
     queue = as_bytes(f"{name}/")
     request = rpc_pb2.RangeRequest(
         key=queue,
@@ -148,9 +148,9 @@ def read_holder(calls: Calls, name: str) -> Entry | None:
 def read_entries(
     calls: Calls, prefix: bytes | str, most: int = sys.maxsize, *, keys_only: bool = False
 ) -> tuple[list[Entry], int]:
-    """Return the first keys that begin with `prefix`, `most` at most, and the revision that they are from."""
+    """Return up to `most` entries under `prefix`, and the revision at which they were read."""
     for _ in range(LISTINGS - 1):
-        # A cluster that replaces this one between two pages may not have their revision yet.
+        # If the cluster is replaced between two pages, the new cluster may not have reached their revision.
         with suppress(HistoryGone, InvalidRequest):
             return _read_pages(calls, as_bytes(prefix), most, keys_only=keys_only)
     return _read_pages(calls, as_bytes(prefix), most, keys_only=keys_only)
@@ -170,7 +170,7 @@ def _read_pages(
         try:
             response = calls.ask(RANGE, request, timeout_seconds)
         except (InvalidRequest, TooSlow) as error:
-            # A page of long values can exceed the node's limit for a response, or the timeout on a slow link.
+            # A page of large values can exceed the node's response size limit, or time out on a slow link.
             if request.limit == 1:
                 raise
             limit = 1

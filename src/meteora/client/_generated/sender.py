@@ -1,5 +1,5 @@
 # Generated from aio/sender.py by `make fix`: never edit it.
-"""The common part of both pools: one attempt."""
+"""The connection pool's base class."""
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
@@ -34,14 +34,14 @@ _ConnectionT = TypeVar("_ConnectionT", bound=_Connection)
 
 
 class Sender(ABC, Generic[_ConnectionT]):
-    """Sends attempts on the connections that a subclass keeps."""
+    """A sender of single attempts, over connections that a subclass manages."""
 
     def __init__(
         self, target: Target, login: Login, on_lost: Callable[[], object], cluster_id: Callable[[], int]
     ) -> None:
-        """`on_lost` is called after a connection has ended that this end did not close.
+        """Create a sender. `on_lost` is called when the pool discards a lost connection.
 
-        `cluster_id` returns the cluster that requests name; 0 for none.
+        `cluster_id` returns the cluster id to send with requests, or 0 for none.
         """
         self._cluster_id = cluster_id
         self._target = target
@@ -60,10 +60,10 @@ class Sender(ABC, Generic[_ConnectionT]):
         *,
         etcd_id: int = METEORA,
     ) -> ReplyT | Failure:
-        """Return the reply to one attempt, or why there is none.
+        """Make one attempt, and return the reply or the failure.
 
-        `request` and `metadata` are called once there is a connection. `etcd_id` is the server that the request is for.
-        A slow transfer extends the attempt by up to `spare_seconds`.
+        `request` and `metadata` are called once a connection is available. `etcd_id` identifies the expected server. A
+        slow transfer extends the attempt by up to `spare_seconds`.
         """
         end_seconds = monotonic() + timeout_seconds
         connection = self._connection(endpoint, end_seconds)
@@ -75,7 +75,7 @@ class Sender(ABC, Generic[_ConnectionT]):
         if isinstance(message, Failure):
             return message
         left_seconds = max(end_seconds - monotonic(), 0.0)
-        # A node reports why it can't serve just before its deadline. An etcd only cuts off its response there.
+        # Just before the deadline, Meteora reports why it can't serve a request. etcd only aborts its response.
         extra_seconds = spare_seconds if etcd_id else 0.0
         try:
             headers = self._headers(endpoint, method, left_seconds + extra_seconds, etcd_id)
@@ -97,7 +97,7 @@ class Sender(ABC, Generic[_ConnectionT]):
         return self._is_closed
 
     def _has_closed(self) -> bool:
-        """A method, so that type checkers expect the value to change: another caller may close the client."""
+        """Return `is_closed`. A method avoids type narrowing, as another caller may close the client at any time."""
         return self._is_closed
 
     def _headers(
@@ -105,7 +105,7 @@ class Sender(ABC, Generic[_ConnectionT]):
     ) -> bytes:
         authority = self._target.authority_of(endpoint)
         cluster_id = self._cluster_id() if method.names_cluster else 0
-        token = "" if etcd_id else self._login.token  # An etcd gets it in other metadata.
+        token = "" if etcd_id else self._login.token  # etcd expects the token in a different header.
         headers = request_headers(
             self._target.scheme, authority, method.path, timeout_seconds, token, cluster_id=cluster_id
         )
@@ -113,10 +113,10 @@ class Sender(ABC, Generic[_ConnectionT]):
 
     @abstractmethod
     def _connection(self, endpoint: str, end_seconds: float) -> _ConnectionT | Failure:
-        """Return a connection that takes a call, or why there is none."""
+        """Return a connection that can accept a call, or the failure to get one."""
 
     @abstractmethod
     def _exchange(
         self, connection: _ConnectionT, headers: bytes, message: bytes, timeout_seconds: float, spare_seconds: float
     ) -> bytes | CallFailed:
-        """Return the reply to one message. Raises `StreamEnded` if the connection takes no more calls."""
+        """Send a message and return the reply. Raise `StreamEnded` if the connection accepts no more calls."""

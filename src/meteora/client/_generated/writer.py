@@ -1,5 +1,5 @@
 # Generated from aio/writer.py by `make fix`: never edit it.
-"""Writes on conditions."""
+"""Transactions and conditional writes."""
 
 import secrets
 import time
@@ -36,31 +36,33 @@ from meteora.client.errors import Conflict, LeaseLost, LockLost
 from meteora.errors import NotApplied, OutcomeUnknown, PermissionDenied, RequestError
 
 HASTY_ATTEMPTS: Final = 3
-"""Attempts to update a key, one right after the other. A client that loses so often gives way for a moment."""
+"""Number of conflicts after which an update starts to back off between attempts."""
 PAUSE_SECONDS: Final = 0.0005
 MAX_PAUSE_SECONDS: Final = 2.0
-"""The longest pause grows with the square of the conflicts, from the first to the second of these."""
+"""Maximum backoff in seconds. The backoff before jitter is `PAUSE_SECONDS` times the squared conflict count."""
 MAX_CONFLICTS: Final = 500
-"""Conflicts after which an update gives up, if its timeout is over. A hundred busy clients stay far below it."""
+"""Conflict count at which an update fails, once its timeout has passed. 100 contending clients stay far below it."""
 MAX_SLOW_CONFLICTS: Final = 30
-"""The same for an update whose function alone has used up the timeout: it can't win against a faster writer."""
+"""The conflict limit for an update whose `change` calls alone exceed the timeout. It can't beat a faster writer."""
 LEASE_ATTEMPTS: Final = 3
-"""Leases that a put with a time to live tries, if each has ended before the put arrives."""
+"""Maximum number of leases that a put with a TTL tries. A lease may expire before the put arrives."""
 
-_NOW_LASTS: Final = "a key has ended during its update, which creates it again for good: give `update` ttl_seconds"
+_NOW_LASTS: Final = (
+    "a key expired or was deleted during its update, which recreates it without a TTL: pass ttl_seconds to `update`"
+)
 
 
 class Writer:
-    """A store that can be written to."""
+    """The write methods of a client or lock."""
 
     _calls: Calls
 
     def transaction(self, *writes: Write, when: Sequence[Condition] = ()) -> int:
-        """Do all of `writes`, or none. Return the revision that has them, once it is on the disks of a majority.
+        """Apply all `writes` atomically. Return the revision once a quorum has the transaction on disk.
 
             client.transaction(Delete("jobs/7"), Put("done/7", "ok"), when=[job.unchanged])
 
-        Raises `Conflict` with what is there if one of the conditions `when` does not hold.
+        Raises `Conflict`, with the current entries, if a condition in `when` does not hold.
         """
         when = tuple(when)  # A generator would be empty in a second attempt.
         if any(map(_ttl_of, writes)):
@@ -68,7 +70,7 @@ class Writer:
         return self._commit(writes, when)
 
     def _commit(self, writes: Sequence[Write], when: Sequence[Condition]) -> int:
-        """Send one transaction, whose puts have their leases. A lock adds its condition here."""
+        """Send one transaction whose TTLs are already converted to leases. Locks override this to add a condition."""
         return revision_of(self._calls.write(TRANSACTION, transaction_of(writes, when)), when)
 
     def put(
@@ -81,12 +83,12 @@ class Writer:
         lease: HasLeaseId | None = None,
         ttl_seconds: float | None = None,
     ) -> int:
-        """Set `key`. Return the revision that has it, once it is on the disks of a majority.
+        """Set `key`. Return its new revision once a quorum has the write on disk.
 
-        - `if_revision`: only if the key is at that revision. Raises `Conflict` otherwise.
-        - `if_absent`: only if there is no such key. Raises `Conflict` otherwise.
-        - `lease`: the key ends with it. Without one the key stays, even if it had a lease before.
-        - `ttl_seconds`: the key expires after this time, and never earlier.
+        - `if_revision`: write only if the key is at this revision. Raises `Conflict` otherwise.
+        - `if_absent`: write only if the key does not exist. Raises `Conflict` otherwise.
+        - `lease`: attach the key to this lease. A put without a lease detaches the key from its previous lease.
+        - `ttl_seconds`: expire the key after this time, never earlier.
         """
         if if_absent and if_revision is not None:
             raise ValueError("a key that is absent has no revision: give if_absent or if_revision")
@@ -94,9 +96,10 @@ class Writer:
         return self.transaction(put, when=_at(key, 0 if if_absent else if_revision))
 
     def _commit_expiring(self, writes: Sequence[Write], when: Sequence[Condition]) -> int:
-        """Commit writes whose keys last for their `ttl_seconds` after the return.
+        """Commit writes so that each key lives for at least its `ttl_seconds` after this method returns.
 
-        After a slow commit, move the unchanged keys to later leases. Only a single write returns that later revision.
+        After a slow commit, move the unchanged keys to leases that expire later. Return the revision of that move if
+        there is only one write, and the original revision otherwise.
         """
         clock = self._calls.lease_clock
         began_at = clock()
@@ -110,16 +113,16 @@ class Writer:
             except Conflict as conflict:
                 found = [(each, conflict.found.get(key_text(as_bytes(each.key)))) for each in left]
                 if any(entry is None and clock() >= leases[_ttl_of(each)].ends_at for each, entry in found):
-                    raise OutcomeUnknown("the key was put so slowly that it has expired") from None
+                    raise OutcomeUnknown("the put took so long that the key has expired") from None
                 left = [each for each, entry in found if entry is not None and entry.revision == revision]
             except RequestError as error:
-                raise OutcomeUnknown(f"the key was put slowly, and may expire early: {error}") from error
+                raise OutcomeUnknown(f"the put was slow, and the key may expire early: {error}") from error
         return revision if len(writes) == 1 else first
 
     def _commit_with_leases(
         self, writes: Sequence[Write], when: Sequence[Condition], extra_seconds: float = 0.0
     ) -> tuple[int, dict[float, SharedLease]]:
-        """Give each expiring key a lease that it shares. Return the revision, and the leases by `ttl_seconds`."""
+        """Commit with each expiring key attached to a shared lease. Return the revision, and the leases by TTL."""
         for attempt in range(1, LEASE_ATTEMPTS + 1):
             leases = {ttl: self._shared_lease(ttl + extra_seconds) for ttl in filter(None, map(_ttl_of, writes))}
             try:
@@ -127,11 +130,11 @@ class Writer:
             except LockLost:
                 raise
             except LeaseLost:
-                # The cluster does not say which lease has ended.
+                # The cluster does not report which lease is gone.
                 if attempt == LEASE_ATTEMPTS and any(isinstance(each, Put) and each.lease for each in writes):
                     raise
             except PermissionDenied:
-                # A put needs permission for all keys of its lease, and the user may have lost that for an earlier one.
+                # A put requires permission for all keys on its lease. The user may have lost access to an earlier key.
                 if not any(each.has_keys for each in leases.values()):
                     raise
             else:
@@ -146,7 +149,7 @@ class Writer:
         calls, seconds = self._calls, lease_seconds(ttl_seconds)
         if lease := calls.shared_leases.take(ttl_seconds, calls.routes.cluster_id, calls.lease_clock()):
             return lease
-        # One caller asks for the lease, and the others share it.
+        # One caller requests the lease, and concurrent callers share it.
         with calls.pool.turn(b"\x00lease %d" % seconds, TURN_SECONDS):
             sent_at = calls.lease_clock()
             lease = calls.shared_leases.take(ttl_seconds, calls.routes.cluster_id, sent_at)
@@ -157,18 +160,18 @@ class Writer:
             return lease
 
     def enqueue(self, prefix: bytes | str, value: bytes | str) -> str:
-        """Add a job to the queue under `prefix`, for `take`. Return its key, which is new."""
+        """Add a job to the queue under `prefix`, to be claimed with `take`. Return the job's unique key."""
         key = queue_prefix(prefix).key(f"{time.time_ns():016x}-{secrets.token_hex(8)}")
         self.transaction(Put(key, value))
         return key_text(key)
 
     def delete(self, key: bytes | str, *, if_revision: int | None = None) -> int:
-        """Remove `key`, which need not exist. Return the revision, once that is on the disks of a majority.
+        """Delete `key` if it exists. Return the revision once a quorum has the write on disk.
 
-        With `if_revision` only if the key is at that revision. Raises `Conflict` otherwise.
+        With `if_revision`, delete the key only if it is at that revision, and raise `Conflict` otherwise.
 
-        Deleting a missing key returns the latest revision, as on etcd. An `undo` of that revision takes back another
-        write, which may be another client's.
+        Deleting a missing key returns the latest revision, as on etcd. An `undo` of that revision reverts a different
+        write, possibly another client's.
         """
         return self.transaction(Delete(key), when=_at(key, if_revision))
 
@@ -180,17 +183,17 @@ class Writer:
         wait_seconds: float | None = None,
         ttl_seconds: float | None = None,
     ) -> bytes:
-        """Replace a value by what `change` makes of it, and return that.
+        """Atomically replace the value of `key` with `change(old_value)`, and return the new value.
 
             client.update("hits", lambda old: str(int(old or 0) + 1))
 
-        No change gets lost: if another client writes the key meanwhile, `change` is called again with the new value. It
-        gets None if there is no such key. If it raises, nothing is done.
+        No update is lost: if another client writes the key concurrently, `change` is called again with the new value.
+        `change` receives None if the key does not exist. If it raises, nothing is written.
 
-        The key keeps its lease, and so its time to live. A key without one, also a new key, gets `ttl_seconds`.
+        A key with a lease keeps that lease and its TTL. `ttl_seconds` applies only to a new key or one without a lease.
 
-        Raises `Conflict` if other writers keep winning for `wait_seconds`. Without that limit, it does so after 500
-        conflicts, or 30 with a slow `change`; but never before the client's `timeout_seconds`.
+        Raises `Conflict` if conflicts persist for `wait_seconds`. Without `wait_seconds`, the limit is 500 conflicts,
+        or 30 if `change` is slow, but the client retries for at least its `timeout_seconds`.
         """
         if ttl_seconds is not None:
             checked_seconds("ttl_seconds", ttl_seconds)
@@ -219,7 +222,9 @@ class Writer:
                 conflicts += 1
                 max_conflicts = MAX_CONFLICTS if change_seconds < timeout_seconds else MAX_SLOW_CONFLICTS
                 if clock() >= end or (end == inf and conflicts >= max_conflicts and clock() >= deadline):
-                    conflict.add_note(f"Other writers were faster {conflicts} times: let all of them take a lock.")
+                    conflict.add_note(
+                        f"The update conflicted with other writers {conflicts} times: use a lock in all of them."
+                    )
                     raise
                 entry = conflict.found[name]
             else:
@@ -246,7 +251,7 @@ def _with_lease(write: Write, leases: Mapping[float, SharedLease]) -> Write:
 
 
 def _updating(key: bytes | str, value: bytes, entry: Entry | None, ttl_seconds: float | None) -> Put:
-    """Return the put of an update that has read `entry`."""
+    """Build an update's put from the `entry` that it read, keeping an existing lease."""
     if entry is not None and (entry.lease_id or ttl_seconds is None):
         return Put(key, value, keep_lease=True)
     return Put(key, value, ttl_seconds=ttl_seconds)
