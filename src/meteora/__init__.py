@@ -19,7 +19,7 @@ __version__ = "0.6.0"
 __all__ = ["AsyncClient", "Client", "Node", "__version__"]
 
 if not TYPE_CHECKING:
-    _installation.warn_of_both()
+    _installation.warn_if_both_installed()
     if not _installation.has_server():
         __all__.remove("Node")
 

@@ -25,6 +25,6 @@ monotonic: Final = _clock("CLOCK_MONOTONIC", time.monotonic)
 _since_boot: Final = _clock("CLOCK_BOOTTIME", monotonic)
 
 
-def seconds_awake_or_not() -> float:
+def boottime_seconds() -> float:
     """Return the time in seconds on a clock that keeps running during suspend. Its epoch is arbitrary."""
     return _since_boot()

@@ -61,14 +61,14 @@ class MeteoraError(Exception):
     """Base class of Meteora's errors outside the Raft core."""
 
 
-class _AboutFiles(MeteoraError):
+class _PathAwareError(MeteoraError):
     """An error whose message shows user-supplied paths instead of file descriptor paths."""
 
     def __init__(self, *arguments: object) -> None:
         super().__init__(*(with_names(each) if isinstance(each, str) else each for each in arguments))
 
 
-class ConfigurationError(_AboutFiles):
+class ConfigurationError(_PathAwareError):
     """An option, or a combination of options, that can't be used."""
 
 
@@ -80,7 +80,7 @@ class AddressInUse(StartupError):
     """The address to listen on can't be bound."""
 
 
-class DataDirectoryError(StartupError, _AboutFiles):
+class DataDirectoryError(StartupError, _PathAwareError):
     """The data directory can't be used by this node."""
 
 
@@ -96,7 +96,7 @@ class JoinRefused(StartupError):
     """The cluster has permanently rejected this node, so retrying won't help."""
 
 
-class StorageError(_AboutFiles):
+class StorageError(_PathAwareError):
     """The disk, or its data, can't be trusted. The process must stop."""
 
 
@@ -122,7 +122,7 @@ SALVAGE_ADVICE = "If this is the last copy, `meteora etcd-snapshot --salvage` ca
 """Advice for a corrupt log, an inconsistent copy, or a removed member."""
 
 
-class ReleaseTooOld(_AboutFiles):
+class ReleaseTooOld(_PathAwareError):
     """Data on this disk or in the cluster's log requires a later release. The process must stop."""
 
 
@@ -134,15 +134,15 @@ class ClaimedByOtherCluster(MeteoraError):
     """This node has bootstrapped a cluster at the address of another cluster's member. The process must stop."""
 
 
-class SnapshotDamaged(_AboutFiles):
+class SnapshotDamaged(_PathAwareError):
     """A snapshot from another node can't be used. Nothing was changed, and the node can request another one."""
 
 
-class BackupDamaged(_AboutFiles):
+class BackupDamaged(_PathAwareError):
     """A file is not a usable backup, for example because it is truncated. Nothing was restored."""
 
 
-class ArchiveError(_AboutFiles):
+class ArchiveError(_PathAwareError):
     """An archive can't be used. Nothing was restored."""
 
 
@@ -158,7 +158,7 @@ class ArchiveRefused(ArchiveError):
     """The archive is from another cluster or a later release, or does not cover the requested point in time."""
 
 
-class InternalError(_AboutFiles):
+class InternalError(_PathAwareError):
     """An invariant is broken. The process must stop, so that replicas don't diverge."""
 
 

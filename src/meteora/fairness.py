@@ -65,16 +65,16 @@ class FairQueue(Generic[T]):
         self.count = 0
         self._claim_of = claim_of
         self._arrived: list[T] = []
-        self._line: list[T] = []
+        self._ordered: list[T] = []
         self._places: list[tuple[int, int]] = []
-        """The virtual start time and cost of each item in `_line`. Empty in FIFO mode."""
+        """The virtual start time and cost of each item in `_ordered`. Empty in FIFO mode."""
         self._now = 0
         """The current virtual time, at which a new client starts. No served item had a later start time."""
         self._next_starts: dict[Client, int] = {}
 
     def items(self) -> list[T]:
         """Return all items, in any order."""
-        return self._line + self._arrived
+        return self._ordered + self._arrived
 
     def add(self, item: T) -> None:
         """Queue an item."""
@@ -90,7 +90,7 @@ class FairQueue(Generic[T]):
         """Insert items at the front of the queue."""
         self.arrange()
         self.count += len(items)
-        self._line[:0] = items
+        self._ordered[:0] = items
         self._places[:0] = [_FIRST] * len(items)
 
     def pin_first(self) -> None:
@@ -100,28 +100,28 @@ class FairQueue(Generic[T]):
 
     def in_order(self) -> list[T]:
         """Return all items in service order. Until `remove_first`, call only `add`, and don't modify the list."""
-        if self._line:
+        if self._ordered:
             self.arrange()
         else:
-            self._line, self._arrived = self._arrived, self._line
-        return self._line
+            self._ordered, self._arrived = self._arrived, self._ordered
+        return self._ordered
 
     def remove_first(self, count: int) -> None:
         """Remove the first `count` items returned by `in_order`, after they have been served."""
-        del self._line[:count]
+        del self._ordered[:count]
         self.count -= count
         if self._places:
             self._remove_places(count)
-        elif self._line:
-            self._line, self._arrived = [], self._line + self._arrived
+        elif self._ordered:
+            self._ordered, self._arrived = [], self._ordered + self._arrived
             self.arrange()
 
     def _remove_places(self, count: int) -> None:
         if count:
             self._now = max(self._now, self._places[count - 1][0])
             del self._places[:count]
-        if len(self._next_starts) > 2 * len(self._line):
-            waiting = {self._claim_of(item)[0] for item in self._line}
+        if len(self._next_starts) > 2 * len(self._ordered):
+            waiting = {self._claim_of(item)[0] for item in self._ordered}
             gone = self._next_starts
             self._next_starts = {client: gone.pop(client, 0) for client in waiting}
             # An evicted client returns as a new client. Advance the virtual time so that it gains no advantage.
@@ -141,13 +141,13 @@ class FairQueue(Generic[T]):
         for place, item in placed:
             position = bisect_right(self._places, place)
             self._places.insert(position, place)
-            self._line.insert(position, item)
+            self._ordered.insert(position, item)
 
     def keep(self, is_kept: Callable[[T], bool]) -> None:
         """Remove the items for which `is_kept` is false."""
-        kept = [position for position, item in enumerate(self._line) if is_kept(item)]
-        self._line = [self._line[position] for position in kept]
+        kept = [position for position, item in enumerate(self._ordered) if is_kept(item)]
+        self._ordered = [self._ordered[position] for position in kept]
         self._places = [self._places[position] for position in kept]
         self._arrived = [item for item in self._arrived if is_kept(item)]
-        self.count = len(self._line) + len(self._arrived)
+        self.count = len(self._ordered) + len(self._arrived)
         self._remove_places(0)

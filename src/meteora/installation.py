@@ -22,7 +22,7 @@ def has_server() -> bool:
     return find_spec("meteora.embedded") is not None
 
 
-def warn_of_both() -> None:
+def warn_if_both_installed() -> None:
     """Warn if both distributions are installed. Avoid `importlib.metadata` and `pathlib`, which slow startup."""
     with suppress(OSError):
         names = os.listdir(os.path.dirname(os.path.dirname(__file__)))  # noqa: PTH120, PTH208

@@ -38,7 +38,7 @@ _BINARY_FORMS: Final = {
 SEQUENCE tag and length, followed by a version number or, in a certificate, another SEQUENCE.
 """
 
-_KEYS_OF_GRPC: Final = frozenset({"RSA", "ECDSA on secp256r1", "ECDSA on secp384r1"})
+_GRPC_KEY_TYPES: Final = frozenset({"RSA", "ECDSA on secp256r1", "ECDSA on secp384r1"})
 """The key types that BoringSSL accepts by default. gRPC keeps that default."""
 
 _REASONS: Final = {"EE_KEY_TOO_SMALL": "its key is too short, and RSA needs 2048 bits"}
@@ -125,7 +125,7 @@ def why_not_for_grpc(certificate: "x509.Certificate") -> str | None:
     The Python, C++, Ruby and PHP clients use that library. Go and Java support more key types.
     """
     kind = _kind_of_key(certificate)
-    if kind in _KEYS_OF_GRPC:
+    if kind in _GRPC_KEY_TYPES:
         return None
     return f"its key is {kind}, and gRPC accepts only RSA, or ECDSA on P-256 or P-384"
 

@@ -51,7 +51,7 @@ def read_file(path: Path, max_bytes: int) -> bytes:
     Raises `ConfigurationError` if it can't be read, or has more than `max_bytes`.
     """
     try:
-        with open(path, "rb", opener=_open_at_once) as file:
+        with open(path, "rb", opener=_open_nonblocking) as file:
             head = b""
             if sys.platform != "win32" and _NO_WAIT:
                 head = _head_of_pipe(path, file.fileno()) if stat.S_ISFIFO(os.fstat(file.fileno()).st_mode) else b""
@@ -64,7 +64,7 @@ def read_file(path: Path, max_bytes: int) -> bytes:
     return data
 
 
-def _open_at_once(path: str, flags: int) -> int:
+def _open_nonblocking(path: str, flags: int) -> int:
     return os.open(path, flags | _NO_WAIT)
 
 
@@ -74,12 +74,12 @@ if sys.platform != "win32":
         """Wait for the writer of a pipe, and return what it has written so far."""
         pipe = select.poll()
         pipe.register(descriptor, select.POLLIN)
-        has_spoken = pipe.poll(PIPE_SECONDS * 1000)
+        poll_events = pipe.poll(PIPE_SECONDS * 1000)
         try:
             head = os.read(descriptor, select.PIPE_BUF)
         except BlockingIOError:
             return b""  # The writer has not written anything yet.
-        if not (head or has_spoken):
+        if not (head or poll_events):
             raise ConfigurationError(f"{path} is a pipe that no process writes to: start the writer, or name a file")
         return head
 
@@ -108,7 +108,7 @@ def encoding_of(data: bytes) -> tuple[bytes, str]:
     return next(((mark, name) for mark, name in _ENCODINGS.items() if data.startswith(mark)), (b"", "utf-8"))
 
 
-def without_traces_of_files(value: str) -> str:
+def strip_bom_and_newline(value: str) -> str:
     """Strip a leading byte order mark and trailing line endings from a variable's value.
 
     `$(cat FILE)` and environment files leave these in place if the file was saved on Windows.

@@ -91,7 +91,7 @@ def test_base_that_is_ahead_hides_no_lease(site: Site, is_old: bool) -> None:
     if is_old:
         upkeep = Upkeep(lambda: None)
         upkeep.merge(site.timeline)
-        upkeep.remove_copies(site.timeline)
+        upkeep.remove_redundant_files(site.timeline)
         upkeep.trim(site.timeline, Claim(b"", now_ms() + HOUR_MS, now_ms() + HOUR_MS, 1))
     site.location.delete(site.timeline.name(max(site.timeline.changes)))
     with site.restored() as client:

@@ -37,7 +37,7 @@ def tidy(site: Site, first_kept_ms: int = 0, check: Callable[[], object] = lambd
     keeper, now = Upkeep(check), Claim(b"", first_kept_ms + KEEP_MS, first_kept_ms + KEEP_MS, KEEP_MS)
     for _ in range(2):
         *others, line = timelines_of(site.location)
-        keeper.remove_copies(line)
+        keeper.remove_redundant_files(line)
         keeper.trim(line, now)
         for each in others:
             keeper.retire(each, line, now)

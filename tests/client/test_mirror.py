@@ -45,7 +45,7 @@ def test_state_is_that_of_one_revision_and_stays(run):
 
 
 def test_large_revision_leaves_turns_to_other_tasks(run, monkeypatch):
-    monkeypatch.setattr("meteora.client.recipes.mirror.CHANGES_AT_ONCE", 2)
+    monkeypatch.setattr("meteora.client.recipes.mirror.CHANGES_PER_CHUNK", 2)
 
     async def scenario(client):
         revision = await client.transaction(*(Put(f"large/{key}", "") for key in range(6)))

@@ -315,7 +315,12 @@ def test_a_restore_that_is_killed_leaves_a_directory_in_which_no_node_starts(
     assert "the restore of a backup into it was not finished" in done.stderr
     with pytest.raises(DataDirectoryError, match="is not empty"):
         restore_backup(
-            io.BytesIO(content), new, node_id=1, kv_address="a:1", raft_address="a:2", tell=lambda _position: None
+            io.BytesIO(content),
+            new,
+            node_id=1,
+            kv_address="a:1",
+            raft_address="a:2",
+            on_progress=lambda _position: None,
         )
 
 

@@ -2,7 +2,7 @@
 
 import re
 
-from meteora.server.process.service_manager import _PINGS_A_PERIOD
+from meteora.server.process.service_manager import _PINGS_PER_PERIOD
 from tests.deploy.manifests import UNIT, of_image, stateful_set
 
 FREEZE_SECONDS = 60
@@ -10,7 +10,7 @@ FREEZE_SECONDS = 60
 
 def test_watchdog_outlasts_a_freeze_that_begins_just_before_a_ping() -> None:
     seconds = int(re.search(r"^WatchdogSec=(\d+)s$", UNIT.read_text(), re.MULTILINE)[1])
-    assert seconds - seconds / _PINGS_A_PERIOD > FREEZE_SECONDS
+    assert seconds - seconds / _PINGS_PER_PERIOD > FREEZE_SECONDS
 
 
 def test_liveness_probe_outlasts_a_freeze() -> None:

@@ -343,7 +343,7 @@ def test_lease_that_a_list_lacks_keeps_its_keys(cluster, etcd, etcd_address):
         leases = CopiedLeases(source, target)
         await leases.ensure([11, 12])
         etcd.put(b"a", lease=11)
-        await leases.list_anew()
+        await leases.sync_with_source()
 
     with_stores(work, cluster.nodes[0].config.kv_address, etcd_address)
     assert etcd.all_leases() == [11]

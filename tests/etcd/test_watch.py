@@ -207,18 +207,18 @@ def test_fragments_of_many_events_are_below_the_limit(store, watcher):
     assert {each.header.revision for each in responses} == {revision}
 
 
-@pytest.mark.parametrize("takes_fragments", [True, False])
-def test_long_response_is_split_only_if_asked_for(store, watcher, takes_fragments):
+@pytest.mark.parametrize("accepts_fragments", [True, False])
+def test_long_response_is_split_only_if_asked_for(store, watcher, accepts_fragments):
     start = store.revision + 1
     for key in (b"a", b"b", b"c"):
         store.put(key, b"x" * 1_000_000)
     store.delete(b"a", b"d")
-    watcher.create(*ALL, start_revision=start + 3, prev_kv=True, fragment=takes_fragments)
+    watcher.create(*ALL, start_revision=start + 3, prev_kv=True, fragment=accepts_fragments)
     responses = [watcher.next()]
     while responses[-1].fragment:
         responses.append(watcher.next())
-    assert [len(each.events) for each in responses] == ([2, 1] if takes_fragments else [3])
-    assert all(each.ByteSize() < 2 << 20 for each in responses) == takes_fragments
+    assert [len(each.events) for each in responses] == ([2, 1] if accepts_fragments else [3])
+    assert all(each.ByteSize() < 2 << 20 for each in responses) == accepts_fragments
 
 
 def test_filters_drop_events(store, watcher):

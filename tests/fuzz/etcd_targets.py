@@ -37,7 +37,7 @@ def etcd_restore(data: bytes) -> None:
     root, file = scratch() / "restored", BytesIO(_file(Choices(data)))
     try:
         contents, _ = restore_etcd_snapshot(
-            file, root, node_id=1, kv_address="a:1", raft_address="a:2", tell=lambda _: None, checks_hash=False
+            file, root, node_id=1, kv_address="a:1", raft_address="a:2", on_progress=lambda _: None, checks_hash=False
         )
     except (BackupDamaged, ConfigurationError):
         assert not root.exists()

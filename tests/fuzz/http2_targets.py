@@ -10,7 +10,7 @@ from meteora.http2.connection import CONNECTION_WINDOW_BYTES, Connection
 from meteora.http2.frames import DATA, END_HEADERS, HEAD, PREFACE, ConnectionFault, StreamFault, settings_frame
 from meteora.http2.header_decoder import HeaderDecoder
 from meteora.http2.headers import MAX_HEADERS_BYTES, Field, check_request, content_length_of
-from meteora.http2.known_headers import KnownRoutes
+from meteora.http2.known_headers import RouteCache
 from meteora.http2.server import MAX_STREAMS, ServerConnection
 from tests.fuzz.choices import Choices
 from tests.fuzz.wire import Wire, judge, run, turns
@@ -186,7 +186,7 @@ def http2_client_frames(data: bytes) -> None:
 
 
 def _find_route(headers: Headers) -> None:
-    KnownRoutes(_route).meaning([Field(name, value) for name, value in headers])
+    RouteCache(_route).meaning([Field(name, value) for name, value in headers])
 
 
 def _check(headers: Headers) -> None:

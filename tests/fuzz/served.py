@@ -240,7 +240,7 @@ class Served:
         node = self.node
         gate = self.gate = Gate(node, lambda: self.clock[0])
         identity = Identity(CLUSTER, 1, 1, "127.0.0.1:7000", OWN_RELEASE)
-        cluster = Cluster(node, CLUSTER, Dialler(), lambda: gate.member_authorization, has_proven_peers=False)
+        cluster = Cluster(node, CLUSTER, Dialler(), lambda: gate.member_authorization, has_authenticated_peers=False)
         replies = Replies(node)
         self.passwords = Passwords()
         # As little work as argon2 does: what is checked here is not how hard passwords are to guess.
@@ -248,7 +248,7 @@ class Served:
         administration = Administration(node, self.passwords, token_ttl_seconds=60.0)
         self.server = RpcServer("127.0.0.1", 0, MAX_MESSAGE_BYTES, refusal_metadata=NOT_APPLIED_METADATA)
         policy = Policy(node, gate, Limits(MAX_VALUE_BYTES), timeout_seconds=CALL_SECONDS, forwards=True)
-        port = PolicyServer(self.server, policy, takes_members=False)
+        port = PolicyServer(self.server, policy, accepts_members=False)
         kv_service = KvService(node, replies)
         port.serve(add_KvServiceServicer_to_server, kv_service)
         port.serve(add_AuthServiceServicer_to_server, AuthService(node, administration, replies))

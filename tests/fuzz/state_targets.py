@@ -25,7 +25,7 @@ from meteora.state.installation import current_state_path
 from meteora.state.machine import StateMachine
 from meteora.state.records import State, decode_level, decode_position
 from meteora.state.sessions import decode_session
-from meteora.state.users import FROM_KEY, Access, Change, Permission, Role, Token, User, Users, take_record
+from meteora.state.users import FROM_KEY, Access, Change, Permission, Role, Token, User, Users, load_auth_record
 from meteora.storage import snapshot_files
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.raft_log import RaftLog
@@ -137,7 +137,7 @@ def users(data: bytes) -> None:
         again = Users()
         for key, record in sorted(stored.items()):
             name = key[:2] + choices.chunk() if choices.byte() > 200 else key
-            take_record(again, name, _json_with_odd_parts(json.loads(record), choices))
+            load_auth_record(again, name, _json_with_odd_parts(json.loads(record), choices))
         _look_at_users(again)
 
 

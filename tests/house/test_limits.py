@@ -84,7 +84,7 @@ def places(share: float) -> list[str]:
     ]
 
 
-WHOLE: Final = size(DEFAULTS.max_buffered_bytes // budget.WHOLE_SHARE)
+WHOLE: Final = size(DEFAULTS.max_buffered_bytes // budget.UNCHUNKED_DIVISOR)
 
 ROWS: Final[dict[str, list[str]]] = {
     "compares and operations, including nested ones": [
@@ -183,7 +183,7 @@ MEMORY_BYTES: Final = {
     "results that are kept for retries": kept_results.MAX_RESULTS * RESULT_BYTES,
     "plain HTTP": (
         application.MAX_BODIES_BYTES
-        + (http1.MAX_CONNECTIONS + ports.METRICS_BOUNDS.max_connections) * http1.MAX_AHEAD_BYTES
+        + (http1.MAX_CONNECTIONS + ports.METRICS_BOUNDS.max_connections) * http1.MAX_PIPELINED_BYTES
     ),
     "connections": DEFAULTS.max_connections * CONNECTION_BYTES,
     "requests": DEFAULTS.max_concurrent_requests * REQUEST_BYTES,

@@ -6,7 +6,7 @@ Rule: only a cluster that has lost a member's data may need a recovery, or have 
 import re
 import time
 
-from meteora.storage.etcd_files import BARS
+from meteora.storage.etcd_files import GUARD_FILES
 from meteora.storage.layout import NESTED
 from tests.mishaps import advice
 from tests.mishaps.hosts import PATIENCE_SECONDS, remove, system
@@ -101,7 +101,7 @@ def _go_on_without_lost_data(cluster: SwapCluster) -> None:
             kept = aside.rename(data / "of-etcd")
             remove(data / "member")
             kept.rename(data / "member")
-        system("rm", "-rf", data / "member/wal" / BARS[NESTED], data / NESTED)
+        system("rm", "-rf", data / "member/wal" / GUARD_FILES[NESTED], data / NESTED)
     _run_etcd_once_more(cluster)
 
 

@@ -45,7 +45,7 @@ class Run:
         self.steps: dict[str, Step] = {}
         self.servers: list[Process] = []
         """Processes that must keep running."""
-        self._patience_seconds = PATIENCE_SECONDS * (1 + size_bytes / GB)
+        self._max_wait_seconds = PATIENCE_SECONDS * (1 + size_bytes / GB)
         self._peak_mib = 0.0
 
     def start(self, name: str, command: Sequence[str]) -> Process:
@@ -57,7 +57,7 @@ class Run:
     def stop_servers(self) -> None:
         """Stop one server after the other, by SIGTERM."""
         while self.servers:
-            self.servers[-1].stop(timeout_seconds=self._patience_seconds)
+            self.servers[-1].stop(timeout_seconds=self._max_wait_seconds)
             self.servers.pop()
 
     def execute(self, *command: object, at_each_poll: Callable[[], None] = lambda: None) -> None:
@@ -80,11 +80,11 @@ class Run:
 
     def wait_until(self, condition: Callable[[], object], what: str, poll_seconds: float = POLL_SECONDS) -> None:
         """Poll until `condition` holds. Fail as soon as a server exits."""
-        deadline = time.monotonic() + self._patience_seconds
+        deadline = time.monotonic() + self._max_wait_seconds
         while not condition():
             self._check_servers()
             if time.monotonic() > deadline:
-                raise CheckFailed(f"not within {self._patience_seconds:.0f} s: {what}")
+                raise CheckFailed(f"not within {self._max_wait_seconds:.0f} s: {what}")
             time.sleep(poll_seconds)
 
     @contextmanager

@@ -68,6 +68,6 @@ def _new_loop(pipe: int) -> _Loop:
 
 if __name__ == "__main__":
     # `main` loads the modules that use these.
-    time.monotonic = time.perf_counter = clocks.monotonic = clocks.seconds_awake_or_not = _seconds
+    time.monotonic = time.perf_counter = clocks.monotonic = clocks.boottime_seconds = _seconds
     uvloop.new_event_loop = partial(_new_loop, os.open(sys.argv.pop(1), os.O_RDWR))
     main()

@@ -33,7 +33,7 @@ def first(tmp_path, free_port):
     config = config_of(tmp_path, free_port, 1)
     backup = file_of(backup_with(tmp_path / "old", put(b"a", b"1")))
     addresses = {"kv_address": config.kv_address, "raft_address": config.raft_address}
-    restore_backup(backup, config.data_directory, node_id=1, tell=lambda _: None, **addresses)
+    restore_backup(backup, config.data_directory, node_id=1, on_progress=lambda _: None, **addresses)
     return config
 
 
@@ -121,7 +121,9 @@ def test_new_address_in_the_log_hides_no_foreign_state(first, tmp_path, free_por
     with served_node(loop_thread, moved) as one:
         wait_until(lambda: one.node.members.by_id[1].kv_address == moved.kv_address, "its address is on record")
     backup = file_of(backup_with(tmp_path / "other-old", put(b"a", b"2")))
-    restore_backup(backup, tmp_path / "other", node_id=1, tell=lambda _: None, kv_address="h:1", raft_address="h:2")
+    restore_backup(
+        backup, tmp_path / "other", node_id=1, on_progress=lambda _: None, kv_address="h:1", raft_address="h:2"
+    )
     shutil.rmtree(state := current_state_path(first.data_directory))
     shutil.copytree(current_state_path(tmp_path / "other"), state)
     with pytest.raises(Corruption, match="does not belong to the log"), served_node(loop_thread, moved):

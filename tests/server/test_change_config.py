@@ -202,7 +202,7 @@ def test_voter_that_has_just_stopped_is_no_part_of_the_remaining_majority(trio: 
 
 
 def test_a_leader_whose_removal_is_refused_leads_on(trio: ServedCluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(proposals, "HEARD_SECONDS", 0.1)
+    monkeypatch.setattr(proposals, "PEER_RESPONSE_SECONDS", 0.1)
     leader, (there, lost) = trio.leader, trio.followers
     term = leader.status().term
     lost.stop()

@@ -226,7 +226,7 @@ def calls_of_each(config: NodeConfig, shapes: Sequence[Shape]) -> list[float]:
     # On a slow machine, the requests would be logged, and reads would be left over for the next pass.
     with (
         patch("meteora.server.activity.record.SLOW_SECONDS", float("inf")),
-        patch("meteora.state.keyspace.reader.ANSWERING_SECONDS", float("inf")),
+        patch("meteora.state.keyspace.reader.CACHED_READ_SLICE_SECONDS", float("inf")),
     ):
         return uvloop.run(story())
 

@@ -13,7 +13,7 @@ import pytest
 from meteora.config import NodeConfig
 from meteora.pb import common_pb2, peer_pb2
 from meteora.server.membership import finding
-from meteora.server.membership.finding import PeerSearch, asking_by
+from meteora.server.membership.finding import PeerSearch, meet_client
 from meteora.transport.dialler import Dialler
 from tests.certificates import Authority
 from tests.polling import wait_until
@@ -152,7 +152,7 @@ def test_another_cluster_at_the_address_of_a_member_is_logged(
     leaderless: ServedNode, alone: ServedNode, caplog: pytest.LogCaptureFixture
 ) -> None:
     async def look(_server: object) -> None:
-        ask = asking_by(Dialler())
+        ask = meet_client(Dialler())
         await PeerSearch(leaderless.node, 1, [alone.config.raft_address], lambda: [2], ask).look()
 
     leaderless.run(look)

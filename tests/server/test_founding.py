@@ -133,7 +133,7 @@ def three(
     caplog.set_level("INFO")
     for module in (founding, joining):
         monkeypatch.setattr(module, "PAUSE_SECONDS", 0.02)
-    for name in ("TOLD_AGAIN_SECONDS", "TOLD_AGAIN_SOON_SECONDS"):
+    for name in ("LOG_REPEAT_SECONDS", "FIRST_LOG_REPEAT_SECONDS"):
         monkeypatch.setattr(joining, name, 0.0)
     configs = [config_of(tmp_path, free_port, node_id) for node_id in (1, 2, 3)]
     everyone = tuple(config.raft_address for config in configs)

@@ -18,7 +18,7 @@ from tests.server.served import CALL_SECONDS, PATIENCE_SECONDS, ServedCluster, S
 @pytest.fixture
 def five(tmp_path: Path, free_port: Callable[[], int], monkeypatch: pytest.MonkeyPatch) -> Iterator[ServedCluster]:
     """Five voters whose election timeout outlasts the test: only a transfer changes the leader."""
-    monkeypatch.setattr(shutdown, "HAND_OVER_SECONDS", CALL_SECONDS)
+    monkeypatch.setattr(shutdown, "LEADER_TRANSFER_SECONDS", CALL_SECONDS)
     timers = {"heartbeat_seconds": 0.03, "election_timeout_seconds": 10 * PATIENCE_SECONDS}
     with served_cluster(tmp_path, free_port, 5, **timers) as cluster:
         wait_until(lambda: len({each.status().applied_index for each in cluster.nodes}) == 1, "all logs are equal")
@@ -54,7 +54,7 @@ def test_stopping_member_passes_on_a_role_that_it_gets(five: ServedCluster, monk
 
     async def hand_over(server: Server) -> None:
         deadline = asyncio.get_running_loop().time() + CALL_SECONDS
-        await server.node.leadership.hand_over_to(stopping.node.node_id, deadline)
+        await server.node.leadership.transfer_to(stopping.node.node_id, deadline)
 
     call = stopping.channel.stream_unary("/meteora.raft.RaftService/Status").future(late_request())
     wait_until(lambda: stopping.pressure.requests, "the call keeps the node from ending")

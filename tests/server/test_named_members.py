@@ -309,7 +309,7 @@ def restored(named: Named, names: str, restored_names: str) -> list[NodeConfig]:
         if config.name in restored_names:
             file = BytesIO(snapshot_of(key=[put(2, b"k", b"v")]))
             place = {"node_id": 1, "kv_address": "0.0.0.0:5000", "raft_address": "0.0.0.0:7000"}
-            restore_etcd_snapshot(file, config.data_directory, tell=lambda _: None, **place)
+            restore_etcd_snapshot(file, config.data_directory, on_progress=lambda _: None, **place)
     return [replace(each, initial_cluster=tuple(each.raft_address for each in configs)) for each in configs]
 
 

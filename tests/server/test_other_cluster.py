@@ -98,7 +98,7 @@ def test_client_follows_a_restore_and_its_revisions_end(cluster, tmp_path):
         for node in cluster.nodes:
             node.end()
         place = {"node_id": 1, "kv_address": config.kv_address, "raft_address": config.raft_address}
-        restore_backup(backup, config.data_directory, tell=lambda _: None, **place)
+        restore_backup(backup, config.data_directory, on_progress=lambda _: None, **place)
         with served_node(cluster.nodes[0].thread, config):
             assert client.get("key") == b"saved"
             client.put("key", "new")
@@ -115,7 +115,7 @@ def test_shared_state_commits_nothing_that_a_restore_lost(cluster, tmp_path, mon
     def restore(backup, stack):
         for node in cluster.nodes:
             node.end()
-        restore_backup(backup, config.data_directory, tell=lambda _: None, **place)
+        restore_backup(backup, config.data_directory, on_progress=lambda _: None, **place)
         stack.enter_context(served_node(cluster.nodes[0].thread, config))
 
     async def scenario(stack):

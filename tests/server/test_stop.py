@@ -32,7 +32,7 @@ from tests.server.served import (
 @pytest.fixture(autouse=True)
 def last_answers_are_sent(monkeypatch: pytest.MonkeyPatch) -> None:
     """However slow the machine is."""
-    monkeypatch.setattr(assembly, "LAST_ANSWERS_SECONDS", CALL_SECONDS)
+    monkeypatch.setattr(assembly, "ABORT_RESPONSE_SECONDS", CALL_SECONDS)
 
 
 @pytest.fixture

@@ -200,7 +200,7 @@ async def power_loss_during_a_cut_loses_no_entry(cluster: Cluster) -> None:
     for last in range(5, 55, 5):
         for sequence in range(last - 4, last):
             await put(cluster, machine, sequence)
-        machine.disk.lose_power_after(1, of_snapshots_only=True)
+        machine.disk.lose_power_after(1, snapshot_steps_only=True)
         machine.flush_bytes = 1
         await put(cluster, machine, last)
         await until(lambda: not machine.is_up, "the power is lost in the cut")

@@ -27,7 +27,7 @@ DIRECTORY_MUTANTS: dict[str, Mutant] = {
     "starts on a copy of a running member": instead(PeerSearch, "look", _overlooks_itself),
     "takes part with an old copy of its directory": instead(PromiseRecord, "ensure_kept", _nothing),
     "founds a cluster while others of its list are silent": instead(
-        founding, "_why_not_found", _takes_silence_for_consent
+        founding, "_bootstrap_blocker", _takes_silence_for_consent
     ),
 }
 """Each by what it does wrong."""

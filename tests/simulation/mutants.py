@@ -79,7 +79,7 @@ WORKERS = 2
 
 
 def _not_waiting_for_the_disk(kind: MessageKind) -> Mutant:
-    return instead(core, "SPEAK_FOR_THE_DISK", core.SPEAK_FOR_THE_DISK - {kind})
+    return instead(core, "SENT_AFTER_PERSIST", core.SENT_AFTER_PERSIST - {kind})
 
 
 def _votes_for_anybody(raft: Raft, message: Message) -> None:

@@ -44,7 +44,7 @@ def check_nodes(cluster: Cluster, _: Sequence[Message]) -> None:
         members = machine.node.members
         absent = {node_id for node_id, each in members.by_id.items() if each.is_absent}
         if machine.node_id in absent:
-            assert machine.is_stranger, f"{machine.name} votes before its admission"
+            assert machine.is_non_member, f"{machine.name} votes before its admission"
         if machine.node_id > 1 and machine.node.opening.is_open:
             assert absent <= members.configuration.voters, f"{machine.name} serves beside a majority of etcd"
 

@@ -7,7 +7,7 @@ from meteora.testing.api import Apis
 from meteora.testing.api_clients import SimulatedClient, run_client
 from meteora.testing.cluster import Cluster
 from meteora.testing.conditions import Conditions, Disaster
-from meteora.testing.leases import all_vote
+from meteora.testing.leases import wait_for_all_voters
 from meteora.testing.logins import PASSWORD, USER, enable_auth
 from meteora.testing.simulation import Simulation, Story
 from tests.simulation.telling import grow, tell
@@ -20,9 +20,11 @@ def test_all_conditions_at_once_repeat_with_their_seed() -> None:
         history_seconds=1.0,
         value_bytes=30_000,
         disasters=(Disaster.RECOVER, Disaster.RESTORE),
-        founds_anew=True,
+        bootstraps_again=True,
     )
-    story = Story(all_vote, 3, first_release=Release(LEVEL_OF_REVISIONS), has_etcd_users=True, conditions=conditions)
+    story = Story(
+        wait_for_all_voters, 3, first_release=Release(LEVEL_OF_REVISIONS), has_etcd_users=True, conditions=conditions
+    )
     traces: list[list[str]] = [[], []]
     for trace in traces:
         report = Simulation(1, write_trace=trace.append, story=story).run()

@@ -63,7 +63,7 @@ async def step_forward(cluster: Cluster) -> None:
     await restart_all(cluster)
 
 
-async def step_back(cluster: Cluster) -> None:
+async def prepare_shutdown(cluster: Cluster) -> None:
     cluster.loop.epoch_seconds -= YEAR_SECONDS
 
 
@@ -78,7 +78,7 @@ async def seconds_until_compacted(cluster: Cluster, disturb: Callable[[Cluster],
     raise AssertionError("the history is kept for ever")
 
 
-@pytest.mark.parametrize("disturb", [restart_all, change_leader, step_forward, step_back])
+@pytest.mark.parametrize("disturb", [restart_all, change_leader, step_forward, prepare_shutdown])
 def test_history_keeps_its_length(disturb: Callable[[Cluster], Awaitable[None]]) -> None:
     async def story(cluster: Cluster) -> None:
         await begin(cluster)

@@ -27,7 +27,7 @@ def test_leases_live_as_promised_while_passes_run_out_of_time() -> None:
 def test_lease_story_finds_a_deposed_leader_that_renews() -> None:
     with MUTANTS["renews leases as a leader that is deposed"]():
         runs = (Simulation(seed, story=lease_story(VIRTUAL_SECONDS)).run() for seed in range(1, 10))
-        assert any(report.invariant == "leases live as promised" for report in runs)
+        assert any(report.invariant == "leases last their TTL" for report in runs)
 
 
 def test_lease_story_gathers_renewals() -> None:

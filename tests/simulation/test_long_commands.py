@@ -11,7 +11,7 @@ from meteora.state.keyspace import changes, history, store
 from meteora.state.keyspace.transaction import Delete, Put, Transaction
 from meteora.testing.cluster import Cluster, Machine
 from meteora.testing.faults import Nemesis
-from meteora.testing.leases import FAULTS, all_vote
+from meteora.testing.leases import FAULTS, wait_for_all_voters
 from meteora.testing.network import ConnectionRefused
 from meteora.testing.simulation import Simulation, Story
 from tests.simulation.waiting import ask, until
@@ -49,7 +49,7 @@ async def change_many(cluster: Cluster, seconds: float) -> None:
 
 
 async def break_things(cluster: Cluster) -> None:
-    await all_vote(cluster)
+    await wait_for_all_voters(cluster)
     await asyncio.gather(change_many(cluster, VIRTUAL_SECONDS), Nemesis(cluster, FAULTS).run_for(VIRTUAL_SECONDS))
 
 
@@ -63,7 +63,7 @@ def test_replicas_agree_whatever_ends_a_long_command(seed: int) -> None:
 @pytest.mark.usefixtures("long_commands")
 def test_node_starts_while_its_database_holds_writes_back() -> None:
     async def story(cluster: Cluster) -> None:
-        await all_vote(cluster)
+        await wait_for_all_voters(cluster)
         machine = cluster.machines[1]
         machine.flush_bytes = 1 << 20
         # The log says only with the next entry that one is committed.

@@ -99,7 +99,7 @@ def test_partitions_of_every_kind() -> None:
 def test_snapshots_all_the_time_of_which_some_chunks_are_spoilt() -> None:
     async def story(cluster: Cluster) -> None:
         await until(lambda: voters(cluster) == {1, 2, 3, 4, 5}, "all vote")
-        cluster.network.spoil_rate = 0.1
+        cluster.network.chunk_corruption_rate = 0.1
         for machine in cluster.machines.values():
             machine.flush_bytes, machine.chunk_bytes = 1, 5_000
         for _ in range(3):

@@ -147,7 +147,7 @@ async def second_in_a_round(client, prefix, function, *writes, when=(), meanwhil
     """Call a function after another program's transaction. Yield the state and the call."""
     async with client.shared(prefix) as shared:
         first = await enter(client, prefix)
-        shared._committer._rounds.rival_seen_at = client._calls.clock()
+        shared._committer._rounds.contention_seen_at = client._calls.clock()
         calling = asyncio.ensure_future(shared.run(function))
         await asyncio.sleep(ARRIVAL_SECONDS)
         if meanwhile is not None:

@@ -104,7 +104,7 @@ def test_a_snapshot_gets_through_wherever_the_power_is_lost_at_either_end(end: s
         async def story(cluster: Cluster, step: int = step, is_lost: list[bool] = is_lost) -> None:
             late = await lose_one(cluster)
             machine = late if end == "receiver" else cluster.machines[1]
-            machine.disk.lose_power_after(step, of_snapshots_only=True)
+            machine.disk.lose_power_after(step, snapshot_steps_only=True)
             late.start()
             await until(lambda: has_caught_up(cluster, late) or not machine.is_up, "n3 is there, or the power is lost")
             if not machine.is_up:
@@ -206,7 +206,7 @@ async def are_recorded(cluster: Cluster) -> None:
 def test_machines_that_all_moved_find_one_another(told: tuple[int, ...]) -> None:
     async def story(cluster: Cluster) -> None:
         for machine in await move_all(cluster):
-            machine.is_told_nothing = machine.node_id not in told
+            machine.starts_without_peers = machine.node_id not in told
             machine.start()
         await are_recorded(cluster)
         await put(cluster, cluster.machines[1], 2)
@@ -219,7 +219,7 @@ def test_members_that_exchanged_their_addresses_find_one_another() -> None:
         machines = await move_all(cluster)
         for machine, other in zip(machines, [*machines[1:], machines[0]], strict=True):
             machine.raft_address = f"n{other.node_id}:7001"
-            machine.is_told_nothing = True
+            machine.starts_without_peers = True
             machine.start()
         await are_recorded(cluster)
 

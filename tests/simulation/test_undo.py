@@ -6,7 +6,7 @@ from meteora.testing.answers import Answers
 from meteora.testing.api import Apis
 from meteora.testing.cluster import Cluster
 from meteora.testing.faults import Nemesis
-from meteora.testing.leases import FAULTS, all_vote
+from meteora.testing.leases import FAULTS, wait_for_all_voters
 from meteora.testing.simulation import Report, Simulation, Story
 from meteora.testing.undoing import UndoClient, Undos
 from tests.simulation.undo_mutants import UNDO_MUTANTS
@@ -17,7 +17,7 @@ VIRTUAL_SECONDS = 10.0
 
 
 async def undo_under_faults(cluster: Cluster) -> None:
-    await all_vote(cluster)
+    await wait_for_all_voters(cluster)
     apis, answers, undos = Apis(cluster), Answers(cluster.keyspace), Undos(cluster.keyspace)
     clients = [UndoClient(apis, number, answers, undos) for number in range(CLIENTS)]
     for client in clients:

@@ -7,7 +7,7 @@ import pytest
 from meteora.state.keyspace.transaction import Put
 from meteora.testing.api import Apis
 from meteora.testing.cluster import Cluster
-from meteora.testing.leases import all_vote
+from meteora.testing.leases import wait_for_all_voters
 from meteora.testing.requests import KEYS
 from meteora.testing.simulation import Report, Simulation, Story
 from meteora.testing.watchers import Watcher
@@ -21,7 +21,7 @@ SEEDS = range(6)
 
 
 async def watch_many_writes(cluster: Cluster) -> None:
-    await all_vote(cluster)
+    await wait_for_all_voters(cluster)
     apis = Apis(cluster)
     watchers = [Watcher(apis, number) for number in range(6)]
     for watcher in watchers:

@@ -73,7 +73,7 @@ def test_finished_lookup_is_not_cached(dns):
 def test_certificate_with_many_silent_names_holds_up_no_peer(dns, monkeypatch):
     async def story():
         hosts = Hosts([f"slow-{number}.test" for number in range(MAX_LOOKUPS + 1)])
-        check = asyncio.ensure_future(hosts.lead_to("127.0.0.1"))
+        check = asyncio.ensure_future(hosts.match_by_dns("127.0.0.1"))
         await give_up_on("slow.test")
         assert await addresses_of("peer.test", 1)
         dns.answers.set()

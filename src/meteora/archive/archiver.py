@@ -40,7 +40,7 @@ RETRY_SECONDS: Final = 0.5
 STALL_SECONDS: Final = 4.0
 """Seconds that a standby waits for a new file while the archive is behind the cluster."""
 
-MAX_PATIENCE: Final = 32
+MAX_STALL_MULTIPLIER: Final = 32
 """Maximum multiple of `STALL_SECONDS`. Each takeover doubles the wait, so slow archivers stop deposing each other."""
 
 USERS_SECONDS: Final = 10.0
@@ -50,7 +50,7 @@ ROUND_SECONDS: Final = 60.0
 IDLE_ROUND_SECONDS: Final = 3_600.0
 """Seconds between maintenance rounds for a busy and an idle cluster, capped at a quarter of the retention period."""
 
-_FINAL: Final = (ArchiveRefused, NotSupported, PermissionDenied, Unauthenticated)
+_NON_RETRYABLE: Final = (ArchiveRefused, NotSupported, PermissionDenied, Unauthenticated)
 """Non-retryable errors."""
 
 _log = get_logger("archive")
@@ -82,7 +82,7 @@ class Archiver:
         self._term_began = asyncio.Event()
         self._timeline_began = asyncio.Event()
         self._users_version = 0
-        self._patience = 1
+        self._stall_multiplier = 1
         """Multiples of `STALL_SECONDS` without a new file before the next takeover."""
 
     async def run(self) -> None:
@@ -91,7 +91,9 @@ class Archiver:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._repeat(self._term, "archiving failed", RETRY_SECONDS, asyncio.Event()))
                 # A new timeline cannot be restored until it has a base backup, so it cuts the backoff short.
-                await self._repeat(self._keep_up, "archive maintenance failed", ROUND_SECONDS, self._timeline_began)
+                await self._repeat(
+                    self._run_maintenance, "archive maintenance failed", ROUND_SECONDS, self._timeline_began
+                )
         except ExceptionGroup as errors:
             raise errors.exceptions[0] from None
         finally:
@@ -108,7 +110,7 @@ class Archiver:
                 pause_seconds = RETRY_SECONDS
             except Interrupted:
                 await asyncio.sleep(RETRY_SECONDS)
-            except _FINAL:
+            except _NON_RETRYABLE:
                 raise
             except MeteoraError as error:
                 self._report(failure, error)
@@ -135,13 +137,13 @@ class Archiver:
                 if timeline.id != before.id:
                     return
             recording = Recording(store, timeline, self.progress, self._claimant)
-            await recording.run(lambda: self._begin_upkeep(recording))
+            await recording.run(lambda: self._start_maintenance(recording))
         except Deposed:
             self.progress.role = "standby"
         finally:
             await store.close()
 
-    def _begin_upkeep(self, recording: Recording) -> None:
+    def _start_maintenance(self, recording: Recording) -> None:
         """Start maintenance before writing the claim, because a full disk has no space for the claim."""
         if self._recording is None or self._recording.timeline.id != recording.timeline.id:
             self._timeline_began.set()
@@ -166,7 +168,7 @@ class Archiver:
         had_files, timelines = self._has_seen_files, timelines_of(self._location)
         has_files = any(each.bases or each.gaps for each in timelines)
         if had_files and not has_files:
-            self.progress.lose_present()
+            self.progress.mark_unrestorable()
             raise ArchiveUnavailable(
                 "the archive has vanished: mount its disk again, or restart the archiver to begin a new archive"
             )
@@ -177,7 +179,7 @@ class Archiver:
     def _lacks_base(self, timeline: ArchiveTimeline) -> bool:
         """Return whether a timeline lacks a usable base backup, and reflect that in the lag metric."""
         if lacks_base := self._upkeep.lacks_base(timeline):
-            self.progress.lose_present()
+            self.progress.mark_unrestorable()
         return lacks_base
 
     async def _stand_by(self, store: EtcdStore, timeline: ArchiveTimeline) -> None:
@@ -191,7 +193,7 @@ class Archiver:
             if lacks_base or time.monotonic() >= check_at:
                 lacks_base = self._lacks_base(await asyncio.to_thread(timeline.listed_again))
             if not lacks_base:
-                progress.regain_present()
+                progress.mark_restorable()
             if time.monotonic() >= check_at:
                 before, claim = claim, await asyncio.to_thread(timeline.read_claim)
                 if claim == before:
@@ -207,10 +209,10 @@ class Archiver:
             await asyncio.sleep(STALL_SECONDS)
             newest = await self._note_files(timeline, newest)
             if not stalls and progress.revision >= revision:
-                self._patience = 1
+                self._stall_multiplier = 1
             stalls = stalls + 1 if progress.revision < wanted else 0
-            if stalls >= self._patience:
-                self._patience = min(2 * self._patience, MAX_PATIENCE)
+            if stalls >= self._stall_multiplier:
+                self._stall_multiplier = min(2 * self._stall_multiplier, MAX_STALL_MULTIPLIER)
                 return
 
     async def _note_files(self, timeline: ArchiveTimeline, newest: str) -> str:
@@ -221,7 +223,7 @@ class Archiver:
             self.progress.stored(max(self.progress.revision, file.revision), file.unix_ms)
         return newest
 
-    async def _keep_up(self) -> None:
+    async def _run_maintenance(self) -> None:
         """Run one maintenance round, and wait until the next one is due."""
         self._term_began.clear()
         if self._recording is None or self.progress.role != "writer":
@@ -243,10 +245,10 @@ class Archiver:
         """Remove files first, because the disk may be full. Then take any due backup, merge and audit. Blocks."""
         timelines, upkeep, now = self._timelines(), self._upkeep, self._claimant.claim()
         timeline = next((each for each in timelines if each.id == term.timeline.id), term.timeline)
-        with self._duty("merged files can't be removed"):
-            upkeep.remove_copies(timeline)
+        with self._maintenance_step("merged files can't be removed"):
+            upkeep.remove_redundant_files(timeline)
         for each in timelines:
-            with self._duty("old files can't be removed"):
+            with self._maintenance_step("old files can't be removed"):
                 if each is timeline:
                     upkeep.trim(timeline, now)
                 else:
@@ -255,42 +257,42 @@ class Archiver:
             return  # The next term triggers another round.
         timeline = timeline.listed_again()
         try:
-            self._secure_present(timeline, term)
+            self._ensure_restorable(timeline, term)
         finally:
-            with self._duty("files can't be merged"):
+            with self._maintenance_step("files can't be merged"):
                 upkeep.merge(timeline)
         if not upkeep.lacks_base(timeline):
-            with self._duty("files can't be checked"):
+            with self._maintenance_step("files can't be checked"):
                 upkeep.audit(timeline, now)
             if upkeep.lacks_base(timeline):
-                self._secure_present(timeline.listed_again(), term)
+                self._ensure_restorable(timeline.listed_again(), term)
 
     @contextmanager
-    def _duty(self, failure: str) -> Iterator[None]:
+    def _maintenance_step(self, failure: str) -> Iterator[None]:
         """Log and suppress `ArchiveUnavailable`, so that the next maintenance step still runs."""
         try:
             yield
         except ArchiveUnavailable as error:
             self._report(failure, error)
 
-    def _secure_present(self, timeline: ArchiveTimeline, term: Recording) -> None:
+    def _ensure_restorable(self, timeline: ArchiveTimeline, term: Recording) -> None:
         """Take a base backup or archive the users, if either is due."""
         now, lacks_base = self._claimant.claim(), self._lacks_base(timeline)
         with_keys = lacks_base or self._upkeep.is_base_due(timeline, now)
         version = self._client.users_status().revision
         if version > timeline.users_version:
-            self.progress.lose_present()
+            self.progress.mark_unrestorable()
         elif not lacks_base and term.is_connected:
-            self.progress.regain_present()
-        if with_keys or version > timeline.users_version or term.doubts_users:
+            self.progress.mark_restorable()
+        if with_keys or version > timeline.users_version or term.must_compare_users:
             backup, validator = Backup(self._claimant.running_ns()), TermValidator(term, self._ensure_running)
             base = bases.take(self._client, timeline, backup, validator, with_keys=with_keys)
             _log.info("took a base backup" if with_keys else "archived the users", revision=base.revision)
         if with_keys:
-            self._upkeep.note_fresh(now)
+            self._upkeep.postpone_audit(now)
         if term.is_connected:
-            self.progress.regain_present()
-        self._users_version, term.doubts_users = version, False
+            self.progress.mark_restorable()
+        self._users_version, term.must_compare_users = version, False
 
     def _ensure_running(self) -> None:
         if self._is_stopped:

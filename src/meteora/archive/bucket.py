@@ -36,12 +36,12 @@ class Bucket(Location):
         self._url = url.rstrip("/")
         # The archive deletes one file at a time, and some servers do not support bulk deletes.
         self._store = _store_at(url, AWS_DISABLE_BULK_DELETE="true")
-        self._patient_store = _store_at(url, AWS_TIMEOUT=LONG_TIMEOUT)
+        self._long_timeout_store = _store_at(url, AWS_TIMEOUT=LONG_TIMEOUT)
         if isinstance(self._store, MemoryStore):
             raise ConfigurationError(f"{url} is not persistent: specify a directory or a bucket")
 
     def _store_for(self, size_bytes: int) -> ObjectStore:
-        return self._patient_store if size_bytes > SHORT_BYTES else self._store
+        return self._long_timeout_store if size_bytes > SHORT_BYTES else self._store
 
     def sizes(self, folder: str = "", after: str = "") -> dict[str, int]:
         """See `Location`."""
@@ -74,7 +74,7 @@ class Bucket(Location):
                 return
             # Concurrent parts would each take longer, and a node waits only two minutes for a stalled backup reader.
             chunks = chain([first], iter(lambda: source.read(PART_BYTES), b""))
-            obstore.put(self._patient_store, name, chunks, chunk_size=PART_BYTES, max_concurrency=1)
+            obstore.put(self._long_timeout_store, name, chunks, chunk_size=PART_BYTES, max_concurrency=1)
 
     def delete(self, name: str) -> None:
         """See `Location`."""
@@ -89,7 +89,7 @@ class Bucket(Location):
         try:
             yield
         except (BaseError, OSError) as error:
-            reason = _first_timeline(error)
+            reason = _error_summary(error)
             if re.search("content-md5|x-amz-checksum", reason, re.IGNORECASE):
                 reason += ". A bucket with Object Lock needs AWS_CHECKSUM_ALGORITHM=sha256"
             raise ArchiveUnavailable(f"{self._url}/{name}: {reason}") from error
@@ -109,12 +109,12 @@ def _store_at(url: str, **defaults: str) -> ObjectStore:
             },
         )
     except (BaseError, ValueError) as error:
-        raise ConfigurationError(f"{url} can't be used: {_first_timeline(error)}") from None
+        raise ConfigurationError(f"{url} can't be used: {_error_summary(error)}") from None
     finally:
         for name in added:
             del os.environ[name]
 
 
-def _first_timeline(error: Exception) -> str:
+def _error_summary(error: Exception) -> str:
     """Return the library's message without its debug output."""
     return str(error).partition("\n\nDebug source")[0]

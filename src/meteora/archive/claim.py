@@ -48,18 +48,18 @@ class Claimant:
     def __init__(self, keep_ms: int) -> None:
         self.copy = secrets.token_hex(8).encode()
         self._keep_ms = keep_ms
-        self._lead_ns: int | None = None
+        self._clock_offset_ns: int | None = None
         """Offset of the running time from the monotonic clock."""
 
     def resume(self, running_ms: int) -> None:
         """Resume from the archive's latest running time, unless this process is ahead. Pass 0 for a new archive."""
-        if self._lead_ns is None or running_ms * 1_000_000 > self.running_ns():
-            self._lead_ns = (running_ms or now_ms()) * 1_000_000 - time.monotonic_ns()
+        if self._clock_offset_ns is None or running_ms * 1_000_000 > self.running_ns():
+            self._clock_offset_ns = (running_ms or now_ms()) * 1_000_000 - time.monotonic_ns()
 
     def running_ns(self) -> int:
         """Return the running time. Call `resume` first."""
-        assert self._lead_ns is not None
-        return time.monotonic_ns() + self._lead_ns
+        assert self._clock_offset_ns is not None
+        return time.monotonic_ns() + self._clock_offset_ns
 
     def claim(self) -> Claim:
         """Return a claim stamped with the current time."""

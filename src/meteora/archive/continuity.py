@@ -102,7 +102,7 @@ async def _compare(store: EtcdStore, timeline: ArchiveTimeline, files: list[Chan
     live: deque[kv_pb2.Event] = deque()
     with closing(Feed(store, after)) as feed:
         for file in files:
-            for block in await asyncio.to_thread(_whole_blocks, timeline, file):
+            for block in await asyncio.to_thread(_intact_blocks, timeline, file):
                 after, last = max(after, block.facts.after), block.facts.revision
                 if last <= after:
                     continue
@@ -119,7 +119,7 @@ async def _compare(store: EtcdStore, timeline: ArchiveTimeline, files: list[Chan
                 after = last
 
 
-def _whole_blocks(timeline: ArchiveTimeline, file: Changes) -> list[Block]:
+def _intact_blocks(timeline: ArchiveTimeline, file: Changes) -> list[Block]:
     """Return the blocks before any corruption. Readers stop there too, so they cannot mix two histories."""
     blocks: list[Block] = []
     with suppress(ArchiveDamaged):

@@ -26,7 +26,7 @@ class Coverage:
         """Scan the timeline. With `has_ended`, its last revision need not be restorable."""
         self._has_ended = has_ended
         self._reads_files = reads_files
-        self._whole: set[Base | Changes | UsersFile] = set()
+        self._verified: set[Base | Changes | UsersFile] = set()
         self.timeline = timeline
         self.problems: list[str] = []
         self.spans: list[Span] = []
@@ -76,9 +76,9 @@ class Coverage:
 
     def _is_whole(self, file: Base | UsersFile) -> bool:
         try:
-            if self._reads_files and file not in self._whole:
+            if self._reads_files and file not in self._verified:
                 bases.verify(self.timeline, file)
-                self._whole.add(file)
+                self._verified.add(file)
             elif isinstance(file, Base) and Backup(file.backup) not in self.timeline.backups:
                 raise missing(self.timeline.name(Backup(file.backup)))
         except ArchiveDamaged as error:
@@ -88,13 +88,13 @@ class Coverage:
 
     def _readable(self, file: Changes) -> Changes:
         """Return `file` with its revision range reduced to the readable blocks."""
-        if not self._reads_files or file in self._whole:
+        if not self._reads_files or file in self._verified:
             return file
         part = file._replace(revision=file.after, unix_ms=0)
         try:
             for facts, _ in read_blocks(self.timeline, file):
                 part = part._replace(revision=facts.revision, unix_ms=facts.unix_ms)
-            self._whole.add(file)
+            self._verified.add(file)
         except ArchiveDamaged as error:
             self.problems.append(str(error))
         return part

@@ -18,7 +18,7 @@ _log = get_logger("archive")
 
 
 class ArchivedLeases:
-    """One writer's view of the leases. One task runs `keep_listing`; the task that builds blocks calls the rest."""
+    """One writer's view of the leases. One task runs `poll_leases`; the task that builds blocks calls the rest."""
 
     def __init__(self, store: EtcdStore) -> None:
         self._store = store
@@ -40,7 +40,7 @@ class ArchivedLeases:
         await for_each(ask, leases - recent.keys())
         return [(lease, recent[lease]) for lease in leases if lease in recent]
 
-    async def keep_listing(self) -> None:
+    async def poll_leases(self) -> None:
         """Poll the lease list until cancelled. Polls are skipped while a changed list waits for its block."""
         while True:
             recent, self._recent = self._recent, {}
@@ -59,13 +59,13 @@ class ArchivedLeases:
         self._listed = {lease: known[lease] for lease in leases if lease in known}
         self._listed_revision, self._has_news = response.header.revision, self._listed != self._archived
 
-    def has_news(self, revision: int) -> bool:
+    def has_lease_update(self, revision: int) -> bool:
         """Return whether a block that ends at `revision` must include a lease list."""
         return self._has_news and self._listed_revision <= revision
 
-    def take_news(self, revision: int) -> tuple[Numbers, bool]:
+    def take_lease_update(self, revision: int) -> tuple[Numbers, bool]:
         """Return `Facts.leases` and `Facts.has_all_leases` for a block that ends with this revision."""
-        if self._listed is None or not self.has_news(revision):
+        if self._listed is None or not self.has_lease_update(revision):
             return [], False
         before, self._archived, self._has_news = self._archived, self._listed, False
         if before is None:

@@ -124,10 +124,10 @@ class Moment:
         self._users: list[Pair] = []
         self._leases: set[int] = set()
         """Lease ids from the last lease list. The database keeps the TTL of every lease seen so far."""
-        write_all(database, self._of_base())
+        write_all(database, self._base_records())
         self._level = decode_level(Path(self.timeline.name(base)), database.get(LEVEL_KEY))
 
-    def _of_base(self) -> Iterator[Pair]:
+    def _base_records(self) -> Iterator[Pair]:
         for record_key, record in records_of(self.timeline, self._base):
             kind = record_key[:1]
             if kind == USERS_PREFIX:
@@ -144,7 +144,7 @@ class Moment:
     def advance(self) -> None:
         """Apply blocks up to the target. If one is unreadable, raise `ArchiveDamaged` with the last good revision."""
         try:
-            write_all(self._database, self._of_blocks(self._place))
+            write_all(self._database, self._block_writes(self._place))
         except ArchiveDamaged as error:
             last = moment_text(self.revision, self.unix_ms)
             advice = (
@@ -152,14 +152,14 @@ class Moment:
             )
             raise ArchiveDamaged(f"{error}. {advice}") from None
 
-    def _of_blocks(self, place: Place) -> Iterator[Write]:
+    def _block_writes(self, place: Place) -> Iterator[Write]:
         writer, of_base = 0, frozenset(self._leases)
         try:
             for file, block in blocks_after(self.timeline, self._base):
                 facts = block.facts
                 last = int(min(facts.revision, place.revision))
                 if last > self.revision:
-                    yield from _of_leases(facts.ttls)
+                    yield from _lease_writes(facts.ttls)
                     yield from self._of_events(block.events(), last)
                     self.revision, self.unix_ms = last, facts.time_of(last)
                 if last < facts.revision:
@@ -173,7 +173,7 @@ class Moment:
                         # Only timestamps show that this list predates the base backup, so keep both. An extra lease has
                         # no keys and expires.
                         self._leases |= of_base
-                    yield from _of_leases(facts.leases)
+                    yield from _lease_writes(facts.leases)
         except ArchiveDamaged:
             if self.revision < place.revision or self.unix_ms < place.unix_ms < inf:
                 raise
@@ -208,7 +208,9 @@ class Moment:
         # Events carry no request ids, so sessions are dropped. The cluster then reports a retry's outcome as unknown.
         write_all(database, [(APPLIED_KEY, applied), (SESSIONS_DROPPED_KEY, b""), *self._latest_users(warn)])
         write_all(database, self._attachments())
-        write_all(database, _of_leases((each, ENDED_TTL_SECONDS) for each in self._leases if not self._knows(each)))
+        write_all(
+            database, _lease_writes((each, ENDED_TTL_SECONDS) for each in self._leases if not self._has_ttl(each))
+        )
         with closing(database.scan(b"", END, fills_cache=False)) as scan:
             yield from (pair for pair in scan if self._is_live(pair[0]))
 
@@ -219,7 +221,7 @@ class Moment:
                 self._leases.add(lease)
                 yield records.attached_key(lease, record_key[1:]), b""
 
-    def _knows(self, lease: int) -> bool:
+    def _has_ttl(self, lease: int) -> bool:
         """Return whether the lease's TTL is known. It is not if the lease was gone before the writer fetched it."""
         return self._database.get(records.lease_key(lease)) is not None
 
@@ -267,5 +269,5 @@ class Moment:
             )
 
 
-def _of_leases(ttls: Iterable[tuple[int, int]]) -> Iterator[Write]:
+def _lease_writes(ttls: Iterable[tuple[int, int]]) -> Iterator[Write]:
     return ((records.lease_key(lease), records.Lease(seconds).encode()) for lease, seconds in ttls if seconds)

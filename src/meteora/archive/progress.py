@@ -30,11 +30,11 @@ class Progress:
         """Record that the cluster is no longer idle."""
         self._complete_at = min(self._complete_at, time.monotonic())
 
-    def lose_present(self) -> None:
+    def mark_unrestorable(self) -> None:
         """Record that the newest revisions cannot be restored, even once they are archived."""
         self._lost_at = self._lost_at or min(self._complete_at, time.monotonic())
 
-    def regain_present(self) -> None:
+    def mark_restorable(self) -> None:
         """Record that the newest revisions can be restored again."""
         self._lost_at = None
 

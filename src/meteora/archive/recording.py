@@ -84,7 +84,7 @@ class Recording:
         """The last revision covered by a stored file or a gap."""
         self.is_connected = False
         """Whether the term is connected to a cluster that passed the continuity check."""
-        self.doubts_users = any(each.revision >= timeline.revision for each in timeline.users)
+        self.must_compare_users = any(each.revision >= timeline.revision for each in timeline.users)
         """Whether the archived users still need comparing, because no later revision rules out a rollback."""
         self.is_over = threading.Event()
 
@@ -105,7 +105,7 @@ class Recording:
                     await self._record(feed)
             await self._record_gap()
         except Broken as reason:
-            self._progress.lose_present()
+            self._progress.mark_unrestorable()
             on_checked()
             await asyncio.to_thread(self.timeline.record_break)
             _log.warning("the cluster may have lost archived writes: starting a new timeline", reason=str(reason))
@@ -118,7 +118,7 @@ class Recording:
         _log.info("archiving", timeline=self.timeline.folder, after=self._revision)
         try:
             async with asyncio.TaskGroup() as tasks:
-                tasks.create_task(self._leases.keep_listing())
+                tasks.create_task(self._leases.poll_leases())
                 storing = tasks.create_task(asyncio.sleep(0))
                 while True:
                     block = await self._next_block(feed)
@@ -143,7 +143,7 @@ class Recording:
         """Record a gap, which also starts each new timeline. The next term resumes after it, during the base backup."""
         if self.stored_revision:
             _log.warning("revisions were compacted before they were archived", after=self.stored_revision)
-        self._progress.lose_present()
+        self._progress.mark_unrestorable()
         gap = Gap(self.stored_revision, await self._store.revision(), now_ms())
         await asyncio.to_thread(self._put, gap, b"")
 
@@ -151,7 +151,7 @@ class Recording:
         """Return the next block once it is due or full. Raises `HistoryGone`."""
         encoded, leases, revisions = bytearray(), set[int](), set[int]()
         revision, arrived_ms = self._revision, 0
-        while not (revisions or self._leases.has_news(revision)) or (
+        while not (revisions or self._leases.has_lease_update(revision)) or (
             time.monotonic() < self._due_at and len(encoded) < BLOCK_BYTES
         ):
             if events := await feed.next():
@@ -174,8 +174,8 @@ class Recording:
         times = await self._times(range(self._revision + 1, revision + 1))
         self._has_delayed_time = await self._is_delayed(times, arrived_ms)
         ttls = await self._leases.ttls(leases - {0})
-        unix_ms = max(times[-1][1] if times else 0, now_ms() if self._leases.has_news(revision) else 0)
-        facts = Facts(self._revision, revision, unix_ms, times, ttls, *self._leases.take_news(revision))
+        unix_ms = max(times[-1][1] if times else 0, now_ms() if self._leases.has_lease_update(revision) else 0)
+        facts = Facts(self._revision, revision, unix_ms, times, ttls, *self._leases.take_lease_update(revision))
         self._revision, self._unix_ms = revision, times[-1][1] if times else self._unix_ms
         return Block(facts, bytes(encoded))
 

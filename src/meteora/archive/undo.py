@@ -64,7 +64,9 @@ class ArchiveUndo:
 
     def plan(self, prefix: bytes | None, target: Target) -> UndoPlan:
         """Plan the rollback of `prefix` to `target`. If `prefix` is None, plan the undo of the target revision."""
-        return self._run(self._of_revision(int(target.revision)) if prefix is None else self._of_prefix(prefix, target))
+        return self._run(
+            self._plan_revision_undo(int(target.revision)) if prefix is None else self._plan_prefix_undo(prefix, target)
+        )
 
     def apply(self) -> int:
         """Apply the plan and return the new revision. Raise `UndoConflict` if a key changed since planning.
@@ -87,7 +89,7 @@ class ArchiveUndo:
 
         return asyncio.run(connected())
 
-    async def _of_prefix(self, prefix: bytes, target: Target) -> UndoPlan:
+    async def _plan_prefix_undo(self, prefix: bytes, target: Target) -> UndoPlan:
         place = await self._place_of(target)
         with moment_of(place, lambda key: key.startswith(prefix), self._warn) as moment:
             await self._begin(place.timeline, prefix_range(prefix)[0])
@@ -115,7 +117,7 @@ class ArchiveUndo:
         present = await self._store.ask(RANGE, rpc_pb2.RangeRequest(key=key, revision=self._planned_at))
         return alters_plan(value, next(iter(present.kvs), None))
 
-    async def _of_revision(self, revision: int) -> UndoPlan:
+    async def _plan_revision_undo(self, revision: int) -> UndoPlan:
         timeline = (await self._place_of(Target(revision))).timeline
         if revision == timeline.bases[0].revision:
             raise ArchiveRefused(

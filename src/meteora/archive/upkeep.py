@@ -49,7 +49,7 @@ class Upkeep:
         self._check = check
         self._damaged: set[File] = set()
         """Files that this process could not read."""
-        self._whole: set[Base] = set()
+        self._verified: set[Base] = set()
         """Base backups that retention verified since the last backup or audit. Cached, as deletes may keep failing."""
         self._audit_at_ms = 0
 
@@ -86,14 +86,14 @@ class Upkeep:
         files: list[Base | UsersFile | Changes] = [base, *_users_after(timeline, base)]
         for file in files + [each for each in timeline.changes if not base.includes(each)]:
             self._is_whole(timeline, file)
-        self.note_fresh(now)
+        self.postpone_audit(now)
 
-    def note_fresh(self, now: Claim) -> None:
+    def postpone_audit(self, now: Claim) -> None:
         """Postpone the next audit, because the latest state depends on no unverified file."""
         self._audit_at_ms = now.running_ms + BASE_MS
-        self._whole.clear()
+        self._verified.clear()
 
-    def remove_copies(self, timeline: ArchiveTimeline) -> None:
+    def remove_redundant_files(self, timeline: ArchiveTimeline) -> None:
         """Remove partial files and the inputs of completed merges."""
         timeline.location.remove_partial_files()
         self._delete(timeline, timeline.merged)
@@ -115,7 +115,7 @@ class Upkeep:
             *(each for each in timeline.gaps if each.revision < first.revision),
             *(each for each in timeline.backups if each.began_ns < first.backup and each.began_ns not in needed),
         ]
-        if old and self._replaces(timeline, first):
+        if old and self._is_verified_base(timeline, first):
             self._delete(timeline, old)
 
     def retire(self, other: ArchiveTimeline, own: ArchiveTimeline, now: Claim) -> None:
@@ -123,7 +123,7 @@ class Upkeep:
         now = now._replace(keep_ms=max(now.keep_ms, other.claim.keep_ms))
         first = self._first_kept(own, now)
         silent_ms = _age_ms(other.claim.unix_ms or other.unix_ms, other.running_ms, now)
-        if first is None or silent_ms < max(now.keep_ms, SILENCE_MS) or not self._replaces(own, first):
+        if first is None or silent_ms < max(now.keep_ms, SILENCE_MS) or not self._is_verified_base(own, first):
             self.trim(other, now)
             return
         self._delete(other, [*other.bases, *other.merged, *other.changes, *other.users, *other.backups, *other.gaps])
@@ -137,17 +137,17 @@ class Upkeep:
         )
         return max(old, default=None)
 
-    def _replaces(self, timeline: ArchiveTimeline, base: Base) -> bool:
-        if base not in self._whole and self._is_whole(timeline, base):
-            self._whole.add(base)
-        return base in self._whole
+    def _is_verified_base(self, timeline: ArchiveTimeline, base: Base) -> bool:
+        if base not in self._verified and self._is_whole(timeline, base):
+            self._verified.add(base)
+        return base in self._verified
 
     def _is_whole(self, timeline: ArchiveTimeline, file: Base | UsersFile | Changes) -> bool:
         try:
             for _ in read_blocks(timeline, file) if isinstance(file, Changes) else bases.records_of(timeline, file):
                 self._check()
         except ArchiveDamaged as error:
-            self._note_damage(file, error)
+            self._record_corruption(file, error)
             return False
         return True
 
@@ -190,9 +190,9 @@ class Upkeep:
         try:
             timeline.location.write(timeline.name(merged), blocks())
         except ArchiveDamaged as error:
-            self._note_damage(file, error)
+            self._record_corruption(file, error)
 
-    def _note_damage(self, file: File, error: ArchiveDamaged) -> None:
+    def _record_corruption(self, file: File, error: ArchiveDamaged) -> None:
         self._damaged.add(file)
         _log.error("archive file is missing or corrupt", error=str(error))
 

@@ -35,7 +35,7 @@ __all__ = ["commands", "main", "run"]
 _BUILD = "compiled" if find_spec("meteora.compiled__mypyc") else "pure Python"
 """Build type for --version. Only wheels compiled by `tools/compile_modules.py` contain the mypyc library."""
 
-_OF_NODES = frozenset({"rocksdict", "uvloop", "fcntl", "resource"})
+_NODE_MODULES = frozenset({"rocksdict", "uvloop", "fcntl", "resource"})
 """Modules that only a node needs and that some Python installations lack."""
 
 _EXAMPLES = examples(
@@ -124,7 +124,7 @@ def run(arguments: Sequence[str]) -> int:
         _report(with_options(str(error)))
         return exit_status_of(error)
     except ModuleNotFoundError as error:
-        if error.name not in _OF_NODES:
+        if error.name not in _NODE_MODULES:
             raise
         _report(lacking_module(error.name))
         return FAILED

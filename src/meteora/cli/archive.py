@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from meteora.cli.connection import with_client, with_options_of_client
+from meteora.cli.connection import with_client, with_client_options
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples
 from meteora.cli.output import with_output_format, write_line, write_result
@@ -51,7 +51,7 @@ def _duration(text: str) -> float:
 @click.option("--list", "is_list", is_flag=True, help="Print the time ranges that the archive covers, and exit.")
 @click.option("--verify", "is_check", is_flag=True, help="Like --list, but also check all files for corruption.")
 @with_output_format
-@with_options_of_client
+@with_client_options
 def archive(location: str, is_list: bool, is_check: bool, **options: Any) -> int:
     """Continuously back up a cluster to LOCATION, until Ctrl-C.
 
@@ -62,11 +62,11 @@ def archive(location: str, is_list: bool, is_check: bool, **options: Any) -> int
     """
     if is_list or is_check:
         return _show(location, reads_files=is_check)
-    return _keep(location=location, **options)
+    return _run_archiver(location=location, **options)
 
 
 @with_client
-def _keep(client: "Client", location: str, keep_seconds: float, metrics_address: str | None) -> int:
+def _run_archiver(client: "Client", location: str, keep_seconds: float, metrics_address: str | None) -> int:
     from meteora.archive.archiver import Archiver  # noqa: PLC0415  slow import
     from meteora.archive.location import location_of  # noqa: PLC0415  slow import
     from meteora.observability import archive_metrics, logs, standard_streams  # noqa: PLC0415  slow import

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 import click
 
-from meteora.cli.connection import with_client, with_options_of_client
+from meteora.cli.connection import with_client, with_client_options
 from meteora.cli.disk import with_bump_revision, write_first_revision
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.files import dash_for_stdout, replaced
@@ -19,7 +19,7 @@ from meteora.cli.help_text import examples
 from meteora.cli.node_options import with_options_of
 from meteora.cli.node_settings import checked
 from meteora.cli.output import plural, progress, warn, with_output_format, write_line, write_output, write_result
-from meteora.cli.past import UnlessArchive, target_of, with_archive, with_moment
+from meteora.cli.past import UnlessArchive, target_of, with_archive, with_point_in_time
 from meteora.cli.standard_input import standard_input
 from meteora.config import SETTINGS, NodeConfig
 from meteora.errors import BackupDamaged
@@ -31,10 +31,16 @@ if TYPE_CHECKING:
     from meteora.offline.etcd.records import Contents
     from meteora.offline.restore import Read
 
-_PLACE: Final = ("address", "raft_port", "kv_port", "advertise_address")
+_ADDRESS_SETTINGS: Final = ("address", "raft_port", "kv_port", "advertise_address")
 """Settings that determine a node's addresses."""
 
-_PACKED: Final = {b"\x1f\x8b": "gzip", b"PK": "zip", b"\x28\xb5\x2f\xfd": "zstd", b"\xfd7zXZ": "xz", b"BZh": "bzip2"}
+_COMPRESSION_MAGIC: Final = {
+    b"\x1f\x8b": "gzip",
+    b"PK": "zip",
+    b"\x28\xb5\x2f\xfd": "zstd",
+    b"\xfd7zXZ": "xz",
+    b"BZh": "bzip2",
+}
 """Compression formats, keyed by magic number."""
 
 _quiet = click.option("--quiet", "is_quiet", is_flag=True, help="Hide the progress bar.")
@@ -80,7 +86,7 @@ def _take(client: "Client", file: Path, serializable: bool, is_quiet: bool) -> i
 )
 @_quiet
 @with_output_format
-@with_options_of_client
+@with_client_options
 def backup(file: Path, is_check: bool, is_quiet: bool, **options: Any) -> int:
     """Write a consistent backup of a running cluster to FILE.
 
@@ -104,8 +110,8 @@ def backup(file: Path, is_check: bool, is_quiet: bool, **options: Any) -> int:
 )
 @click.argument("file", cls=UnlessArchive, type=click.Path(path_type=Path, allow_dash=True))
 @with_archive
-@with_moment
-@with_options_of("node_id", "data_directory", *_PLACE)
+@with_point_in_time
+@with_options_of("node_id", "data_directory", *_ADDRESS_SETTINGS)
 @with_bump_revision
 @click.option(
     "--skip-hash-check",
@@ -150,16 +156,16 @@ def restore(
             "node_id": config.node_id,
             "kv_address": config.kv_address,
             "raft_address": config.raft_address,
-            "tell": lambda position: show(position, size_bytes),
+            "on_progress": lambda position: show(position, size_bytes),
             "bump_revision": bump_revision,
         }
         contents = None
-        if is_of_etcd(source):
+        if is_from_etcd(source):
             _refuse_if_in_use(source)
             contents, revision = restore_etcd_snapshot(
                 source, config.data_directory, checks_hash=not skips_hash, **options
             )
-            summary, header = _summary_of_etcd(contents, key=contents.keys), contents.header
+            summary, header = _etcd_summary(contents, key=contents.keys), contents.header
         else:
             read = restore_backup(source, config.data_directory, **options)
             summary, header, revision = _summary(read), read.header, read.first_revision
@@ -173,7 +179,7 @@ def restore(
     return SUCCESS
 
 
-def is_of_etcd(source: BufferedReader) -> bool:
+def is_from_etcd(source: BufferedReader) -> bool:
     """Return whether a file starts like an etcd database, with page id 0. A pipe may expose only one byte."""
     return source.peek(1)[:1] == b"\x00"
 
@@ -231,7 +237,7 @@ def _refuse_if_in_use(source: BufferedReader) -> None:
         return  # The file system does not support locks, so etcd can't be running on it.
 
 
-def _summary_of_etcd(found: "Contents | Checked", **first_count: int) -> _Summary:
+def _etcd_summary(found: "Contents | Checked", **first_count: int) -> _Summary:
     counts = {**first_count, "lease": found.leases, "user": found.users, "role": found.roles}
     first, leases, users, roles = (plural(count, noun) for noun, count in counts.items())
     counted = f"{first}, {leases}, {users} and {roles}"
@@ -275,7 +281,7 @@ def _start_command(config: NodeConfig) -> str:
     words = ["meteora", "start", "-i", str(config.node_id), "-d", str(config.data_directory)]
     for setting in SETTINGS:
         value = getattr(config, setting.field)
-        if setting.field in _PLACE and value != setting.default:
+        if setting.field in _ADDRESS_SETTINGS and value != setting.default:
             words += [setting.options[0], str(value)]
     return shlex.join(words)
 
@@ -286,7 +292,7 @@ def _verified(file: Path, is_quiet: bool) -> _Summary:
     from meteora.offline.restore import verify_backup  # noqa: PLC0415  slow import
 
     with opened_backup(file) as (source, size_bytes), progress("reading", is_quiet=is_quiet) as show:
-        if not is_of_etcd(source):
+        if not is_from_etcd(source):
             return _summary(verify_backup(source, lambda position: show(position, size_bytes)))
         with seekable(source, None) as snapshot:
             found = verify_snapshot(snapshot, lambda position: show(position, size_bytes))
@@ -295,7 +301,7 @@ def _verified(file: Path, is_quiet: bool) -> _Summary:
             f"{file} is complete, but an in-place migration would fail: {'; '.join(found.obstacles)}"
         )
     warn_of_passwords(found.unknown_to_etcd)
-    return _summary_of_etcd(found, change=found.changes)
+    return _etcd_summary(found, change=found.changes)
 
 
 def _summary(read: "Read") -> _Summary:
@@ -315,19 +321,19 @@ def opened_backup(file: Path) -> Iterator[tuple[BufferedReader, int]]:
     """Open a backup and yield it with its size in bytes (0 if unknown). Add the file name to errors."""
     try:
         if str(file) == "-":
-            yield _unpacked(cast(BufferedReader, standard_input())), 0
+            yield _reject_compressed(cast(BufferedReader, standard_input())), 0
         else:
             with file.open("rb") as source:
-                yield _unpacked(source), os.fstat(source.fileno()).st_size
+                yield _reject_compressed(source), os.fstat(source.fileno()).st_size
     except BackupDamaged as error:
         raise BackupDamaged(f"{file} can't be used as a backup: {error}") from None
     except OSError as error:
         raise click.ClickException(f"{file} can't be read: {error.strerror}") from error
 
 
-def _unpacked(source: BufferedReader) -> BufferedReader:
+def _reject_compressed(source: BufferedReader) -> BufferedReader:
     """Return the file. Raise `BackupDamaged` if it is compressed."""
-    for magic, program in _PACKED.items():
+    for magic, program in _COMPRESSION_MAGIC.items():
         if source.peek(len(magic)).startswith(magic):
             raise BackupDamaged(f"it is compressed with {program}: unpack it first")
     return source

@@ -99,7 +99,9 @@ def as_table(cluster: "ClusterStatus") -> str:
     if any(member.name for member in cluster.members):
         names = ("NAME", *(member.name or "-" for member in cluster.members))
         rows = [(row[0], name, *row[1:]) for row, name in zip(rows, names, strict=True)]
-    lines = [_why_silent(member) for member in cluster.members if member.progress is None and member.is_up is not None]
+    lines = [
+        _unreachable_note(member) for member in cluster.members if member.progress is None and member.is_up is not None
+    ]
     if cluster.leader_id is None:
         lines.append(f"No leader is known: writes and linearizable reads fail. {RECOVERY_ADVICE}.")
     elif any(
@@ -119,7 +121,7 @@ def as_table(cluster: "ClusterStatus") -> str:
     return "\n".join([table(rows), *map(printable, lines)])
 
 
-def _why_silent(member: "MemberStatus") -> str:
+def _unreachable_note(member: "MemberStatus") -> str:
     if not member.kv_address:
         return f"Node {member.node_id} was added, and has not joined yet."
     if member.is_up:

@@ -107,11 +107,11 @@ def _value(config: NodeConfig, setting: Setting) -> Any:
 
 def _as_text(context: click.Context, config: NodeConfig) -> str:
     rows = [("SETTING", "VALUE", "FROM")]
-    rows += [(each.key, _in_words(_value(config, each)), origin(context, each)) for each in SETTINGS]
+    rows += [(each.key, _format_value(_value(config, each)), origin(context, each)) for each in SETTINGS]
     return table(rows)
 
 
-def _in_words(value: Any) -> str:
+def _format_value(value: Any) -> str:
     if value is None or value == ():
         return "-"
     plain = as_plain(value)

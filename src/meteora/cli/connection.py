@@ -24,7 +24,7 @@ _TLS_OPTIONS: Final = ("ca_file", "cert_file", "key_file", "server_name")
 """Options that form a `TlsConfig`."""
 
 
-_NAME_ALONE: Final = (
+_PASSWORD_IN_USER_ERROR: Final = (
     "--user accepts only a name, because other processes can read a password on the command line. Use "
     "--password-file or METEORA_PASSWORD, or type the password at the prompt. Change the password that you just "
     "exposed."
@@ -63,7 +63,7 @@ def _connected(command: "Callable[Concatenate[Client, Arguments], int]") -> Call
 def with_anonymous_client(command: "Callable[Concatenate[Client, Arguments], int]") -> Callable[..., int]:
     """Decorate `command` like `with_client`, but do not log in or prompt for a password."""
 
-    @with_options_of_client
+    @with_client_options
     @functools.wraps(command)
     def anonymous(username: str | None, password_file: Path | None, **options: Any) -> int:  # noqa: ARG001
         return _connected(command)(username=None, password=None, **options)
@@ -105,12 +105,12 @@ def _client_settings(options: dict[str, Any]) -> dict[str, Any]:
 def _of_cluster(command: Callable[..., int]) -> Callable[..., int]:
     """Add the connection options to `command`, and resolve the user's password before calling it."""
 
-    @with_options_of_client
+    @with_client_options
     @functools.wraps(command)
     def with_password(username: str | None, password_file: Path | None, **options: Any) -> int:
         if username is not None and ":" in username:
             # etcdctl accepts name:password. The error must not echo the password, because it may be logged.
-            raise click.UsageError(_NAME_ALONE)
+            raise click.UsageError(_PASSWORD_IN_USER_ERROR)
         password = None
         if username is not None:
             password = _accepted(passwords_of(username, password_file), {**options, "username": username})
@@ -139,7 +139,7 @@ def _accepted(passwords: Sequence[str], options: dict[str, Any]) -> str:
     return passwords[0]
 
 
-def with_options_of_client(command: Callable[..., int]) -> Callable[..., int]:
+def with_client_options(command: Callable[..., int]) -> Callable[..., int]:
     """Add the connection options to `command` without connecting, so that it can decide whether to connect."""
     address = click.option(
         "-a",

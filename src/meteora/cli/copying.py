@@ -111,7 +111,7 @@ async def _copy(source: "EtcdStore", target_store: "EtcdStore", target: Any) -> 
         loop.add_signal_handler(number, _stop, stopped)
     copier = Copier(source, target, target_store, warn)
     try:
-        revision = await copier.run(stopped, _show_begin)
+        revision = await copier.run(stopped, _report_initial_copy)
     except RequestError as error:
         raise type(error)(f"{error}; the copy is not complete") from None
     finally:
@@ -130,7 +130,7 @@ def _stop(stopped: asyncio.Event) -> None:
     stopped.set()
 
 
-def _show_begin(copied: "Copied") -> None:
+def _report_initial_copy(copied: "Copied") -> None:
     write_result(
         f"copied {plural(copied.keys, 'key')} and {plural(copied.leases, 'lease')} at revision {copied.revision}",
         keys=copied.keys,

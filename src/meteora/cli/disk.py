@@ -15,7 +15,7 @@ from meteora.cli.parameters import DataLocation, EnvironmentOption
 if TYPE_CHECKING:
     from meteora.offline.recover import Prospect
 
-_of_data_directory: Final[Callable[[Callable[..., Any]], Callable[..., Any]]] = click.option(
+_data_directory_option: Final[Callable[[Callable[..., Any]], Callable[..., Any]]] = click.option(
     "-d",
     "--data-directory",
     cls=EnvironmentOption,
@@ -57,7 +57,7 @@ def write_first_revision(revision: int, **more_json: str) -> None:
 
 
 @click.command(epilog=examples("meteora verify -d /tmp/meteora/1/data"))
-@_of_data_directory
+@_data_directory_option
 @with_output_format
 def verify(data_directory: Path) -> int:
     """Check all data of a stopped node for corruption.
@@ -83,7 +83,7 @@ def verify(data_directory: Path) -> int:
     required=True,
     help="Required, to prevent creating a new cluster by accident.",
 )
-@_of_data_directory
+@_data_directory_option
 @with_bump_revision
 @click.option("--yes", "is_agreed", is_flag=True, help="Skip the confirmation prompt.")
 @with_output_format
@@ -108,7 +108,7 @@ def recover(force_new_cluster: bool, data_directory: Path, bump_revision: int | 
             write_line(line)
         if wants_json():
             write_json(id=prospect.node_id, last_term=prospect.last_term, last_index=prospect.last_index)
-        if not (is_agreed or _agrees()):
+        if not (is_agreed or _confirm()):
             raise click.ClickException("nothing was changed")
         cluster_id = new_cluster.make()
     write_first_revision(new_cluster.revision, cluster_id=f"{cluster_id:016x}")
@@ -122,7 +122,7 @@ def recover(force_new_cluster: bool, data_directory: Path, bump_revision: int | 
 
 
 @click.command(epilog=examples("meteora downgrade -d /tmp/meteora/2/data"))
-@_of_data_directory
+@_data_directory_option
 def downgrade(data_directory: Path) -> int:
     """Prepare a stopped node's data directory for an older release.
 
@@ -144,7 +144,7 @@ def downgrade(data_directory: Path) -> int:
     return SUCCESS
 
 
-def _agrees() -> bool:
+def _confirm() -> bool:
     try:
         return click.confirm("Create a new cluster from this node?", err=wants_json())
     except click.Abort:
@@ -156,7 +156,7 @@ def _agrees() -> bool:
 def _warnings(prospect: "Prospect", data_directory: Path) -> Iterator[str]:
     """Yield the lines to print before asking for confirmation."""
     node_id, commit_index, last_index = prospect.node_id, prospect.commit_index, prospect.last_index
-    if prospect.was_begun:
+    if prospect.is_resumed:
         yield (
             f"An earlier run was interrupted and will resume: node {node_id} in {data_directory} becomes a new cluster."
         )

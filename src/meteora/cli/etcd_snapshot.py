@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from meteora.cli.backup import is_of_etcd, opened_backup, warn_of_passwords
+from meteora.cli.backup import is_from_etcd, opened_backup, warn_of_passwords
 from meteora.cli.etcd.translation import ETCD_QUOTA_BYTES
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.files import dash_for_stdout, replaced
@@ -87,9 +87,11 @@ def etcd_snapshot(
 
 def _report(written: "Written", steps: Iterable[str], file: Path) -> None:
     revision, size_bytes = written.revision, written.size_bytes
-    _say(f"written: revision {revision}, {size_text(size_bytes)}", file, revision=revision, size_bytes=size_bytes)
+    _print_result(
+        f"written: revision {revision}, {size_text(size_bytes)}", file, revision=revision, size_bytes=size_bytes
+    )
     for line in steps:
-        _say(line, file)
+        _print_result(line, file)
     warn_of_passwords(written.unknown_to_etcd)
     if written.size_bytes > ETCD_QUOTA_BYTES:
         warn("the file exceeds etcd's default quota: start etcd with a higher --quota-backend-bytes")
@@ -108,7 +110,7 @@ def _from_backup(backup: Path, file: Path | None, is_quiet: bool) -> None:
     if str(file) != "-" and file.exists() and backup.exists() and file.samefile(backup):
         raise click.UsageError("FILE would replace the backup: choose another one")
     with opened_backup(backup) as (source, _), _target(file, is_quiet) as target:
-        written = copy_snapshot(source, target) if is_of_etcd(source) else convert_backup(source, target)
+        written = copy_snapshot(source, target) if is_from_etcd(source) else convert_backup(source, target)
     _report(written, general_steps(_in_commands(file)), file)
 
 
@@ -128,7 +130,7 @@ def _from_members(directories: Sequence[Path], file: Path | None, is_salvage: bo
         best = max(members, key=lambda member: member.rank)
         for member in members:
             term, index = member.rank
-            _say(
+            _print_result(
                 f"term {term}, entry {index}: {_name(member)}",
                 file,
                 id=member.identity.node_id,
@@ -136,14 +138,14 @@ def _from_members(directories: Sequence[Path], file: Path | None, is_salvage: bo
                 last_index=index,
             )
         if is_salvage:
-            _say(f"Salvage {_name(best)}, unless another member or a backup has newer data.", file)
+            _print_result(f"Salvage {_name(best)}, unless another member or a backup has newer data.", file)
         elif best.is_majority([member.identity for member in members]):
-            _say(f"Use {_name(best)}: it has every acknowledged write.", file)
+            _print_result(f"Use {_name(best)}: it has every acknowledged write.", file)
         else:
-            _say(_RULE, file)
+            _print_result(_RULE, file)
         if file is None:
             return
-        if not best.knows_itself:
+        if not best.has_own_admission:
             raise click.ClickException(f"{_name(best)} has not caught up since it joined: use another member")
         with _target(file, is_quiet) as target:
             written = convert_member(best, target)
@@ -179,7 +181,7 @@ def _target(file: Path, is_quiet: bool) -> Iterator["Target"]:
         warn(f"{file} was overwritten: replace its copies, too, because all members must restore the same file")
 
 
-def _say(line: str, file: Path | None, **fields: Any) -> None:
+def _print_result(line: str, file: Path | None, **fields: Any) -> None:
     """Print a line or a result. Use stderr if the snapshot is being written to stdout."""
     if str(file) == "-":
         click.echo(printable(line), err=True)

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, BinaryIO, Final, NamedTuple
 
 import click
 
-from meteora.cli.backup import is_of_etcd, opened_backup
-from meteora.cli.connection import with_async_client, with_client, with_options_of_client
+from meteora.cli.backup import is_from_etcd, opened_backup
+from meteora.cli.connection import with_async_client, with_client, with_client_options
 from meteora.cli.copying import Etcd, copy_from, copy_to, with_etcd
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.files import dash_for_stdout, replaced
@@ -19,7 +19,7 @@ from meteora.cli.help_text import examples
 from meteora.cli.json_lines import MAX_LINE_BYTES, decode_pair, encode_pair
 from meteora.cli.line_stream import LineStream
 from meteora.cli.output import plural, progress, warn, with_output_format, write_output, write_result
-from meteora.cli.past import archived_pairs, selecting, with_archive, with_moment
+from meteora.cli.past import archived_pairs, selecting, with_archive, with_point_in_time
 from meteora.cli.standard_input import NAME, standard_input
 from meteora.durations import transfer_seconds
 from meteora.errors import RequestError
@@ -56,7 +56,7 @@ _file = click.argument(
 @click.option("--prefix", default="", metavar="PREFIX", help="Only keys that begin with PREFIX.")
 @click.option("--serializable", is_flag=True, help="Read a single node's data, even without a quorum.")
 @click.option("--without-leased", is_flag=True, help="Skip keys attached to a lease, such as lock keys.")
-@with_moment
+@with_point_in_time
 @click.option(
     "--from-backup",
     "backup",
@@ -67,7 +67,7 @@ _file = click.argument(
 @with_archive
 @with_etcd("--to-etcd", "Copy the cluster, including leases, to an empty etcd, and mirror changes until Ctrl-C.")
 @with_output_format
-@with_options_of_client
+@with_client_options
 def export(
     *, file: Path, prefix: str, revision: int | None, backup: Path | None, archive: str | None, **options: Any
 ) -> int:
@@ -93,7 +93,7 @@ def export(
 
     with opened_backup(backup) as (source, _):
         pairs = export_backup(
-            source, os.fsencode(prefix), revision or 0, _warn_of_leased, is_of_etcd=is_of_etcd(source)
+            source, os.fsencode(prefix), revision or 0, _warn_of_leased, is_from_etcd=is_from_etcd(source)
         )
         with closing(pairs):
             return _write_pairs(file, pairs, prefix)
@@ -257,7 +257,7 @@ class Puts:
             done = f"the lines before line {first_number} were imported" if self.done_lines else "nothing was imported"
             raise click.ClickException(f"{error}; {done}") from None
         size_bytes = sum(map(len, lines))
-        self._allow_for(size_bytes + sum(batch.size_bytes for batch in self._in_progress))
+        self._extend_timeout(size_bytes + sum(batch.size_bytes for batch in self._in_progress))
         if pairs and not self._has_asked:
             # Send one put first to find a responsive node. Otherwise every put would search separately.
             self._has_asked = True
@@ -268,7 +268,7 @@ class Puts:
         task = asyncio.create_task(self._put(pairs))
         self._in_progress.append(_Batch(pairs.keys(), sum(map(bool, map(bytes.strip, lines))), size_bytes, task))
 
-    def _allow_for(self, size_bytes: int) -> None:
+    def _extend_timeout(self, size_bytes: int) -> None:
         """Extend the user's timeout by the transfer time on a slow link, since the user can't set the batch size."""
         # Change the timeout rarely, because only puts with equal timeouts share a message.
         seconds = self._timeout_seconds + int(transfer_seconds(size_bytes))

@@ -140,7 +140,7 @@ def undo(
         _warn_of_kubernetes(plan)
     if is_dry or not any(counts[action] for action in _CHANGES):
         return SUCCESS
-    if not (is_agreed or _agrees()):
+    if not (is_agreed or _confirm()):
         raise click.ClickException(
             "nothing was changed" if is_terminal() else "nothing was changed: confirm with --yes"
         )
@@ -211,7 +211,7 @@ def _why_refused(plan: "UndoPlan") -> str:
     )
 
 
-def _agrees() -> bool:
+def _confirm() -> bool:
     standard_input()  # Raises if stdin is closed.
     try:
         return click.confirm("Make these changes?", err=True)

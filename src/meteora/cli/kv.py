@@ -21,7 +21,7 @@ from meteora.cli.output import (
     write_result,
 )
 from meteora.cli.parameters import seconds
-from meteora.cli.past import archived_pairs, or_from_archive, selecting, with_moment
+from meteora.cli.past import archived_pairs, or_from_archive, selecting, with_point_in_time
 from meteora.cli.standard_input import is_terminal, read_bytes
 from meteora.errors import RequestError
 from meteora.escapes import readable, readable_key
@@ -113,7 +113,7 @@ def _write_value(key: bytes, value: bytes) -> int:
     help="Read a single node's data, even without a quorum. Prints the maximum staleness to stderr.",
 )
 @click.option("--prefix", "is_prefix", is_flag=True, help="Print all keys that begin with KEY, one per line.")
-@with_moment
+@with_point_in_time
 @with_output_format
 @or_from_archive(_get_archived)
 def get(
@@ -155,7 +155,7 @@ def get(
 )
 @click.argument("prefix", default="")
 @click.option("--limit", metavar="NUMBER", type=click.IntRange(min=1), help="Only the first NUMBER keys.")
-@with_moment
+@with_point_in_time
 @with_output_format
 @with_client
 def ls(client: "Client", /, *, prefix: str, **selection: Any) -> int:

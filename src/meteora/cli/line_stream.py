@@ -14,7 +14,7 @@ from meteora.text_files import LONGEST_MARK_BYTES, encoding_of
 READ_BYTES: Final = 256 * 1024
 """Bytes per read."""
 
-_BACKUP_BEGINNING: Final = b"meteora-backup-"
+_BACKUP_MAGIC: Final = b"meteora-backup-"
 """Magic prefix shared by all versions of Meteora's backup format. See `meteora.state.backup`."""
 
 
@@ -65,7 +65,7 @@ class LineStream:
             # Invalid UTF-8 is passed through, so that the consumer can report it with its line number.
             text = data if encoding == "utf-8" else self._decoded(decoder, data)
             if b"\0" in text:
-                if text.startswith(_BACKUP_BEGINNING):
+                if text.startswith(_BACKUP_MAGIC):
                     raise ConfigurationError(
                         f"{self._name} is a backup: convert it for import with `meteora export --from-backup`, or "
                         "create a new cluster from it with `meteora restore`"

@@ -46,15 +46,15 @@ class LockedCommand:
         task = asyncio.create_task(work)
         stops: list[int] = []
         typed: set[int] = set()
-        deaf_until = 0.0
+        ignore_until = 0.0
 
         def receive(number: int, is_typed: bool) -> None:
-            nonlocal deaf_until
+            nonlocal ignore_until
             if is_typed:
                 typed.add(number)
             # A running command receives Ctrl-C directly from the terminal and handles it itself.
-            if not (is_typed and self._is_running) and supervisor.now() >= deaf_until:
-                deaf_until = supervisor.now() + REPEAT_SECONDS
+            if not (is_typed and self._is_running) and supervisor.now() >= ignore_until:
+                ignore_until = supervisor.now() + REPEAT_SECONDS
                 stops.append(number)
                 task.cancel()
 

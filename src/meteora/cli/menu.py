@@ -8,7 +8,7 @@ import click
 
 from meteora.imports import without_collection
 
-_FAMILIAR: Final = {
+_FOREIGN_COMMANDS: Final = {
     "put": ("set", "write", "create", "add", "update", "insert"),
     "put --ttl": ("setex", "expire"),
     "get": ("read", "cat", "show"),
@@ -77,7 +77,7 @@ class Menu(click.Group):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         """Find the command. For another store's command name, raise a `UsageError` that suggests the equivalent."""
-        for ours, verbs in _FAMILIAR.items():
+        for ours, verbs in _FOREIGN_COMMANDS.items():
             if args[0].lower() in verbs and not ctx.resilient_parsing:
                 raise click.UsageError(f"No such command {args[0]!r}. Use `meteora {ours}`.", ctx)
         return super().resolve_command(ctx, args)

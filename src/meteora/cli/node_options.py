@@ -80,7 +80,7 @@ def with_config_option(command: _Function) -> _Function:
         envvar=CONFIG_VARIABLE,
         is_eager=True,
         expose_value=False,
-        callback=_take_file,
+        callback=_load_config_file,
         help="TOML file with any of these settings; options and variables override it.",
     )(command)
 
@@ -101,7 +101,7 @@ def node_config(context: click.Context, *, has_etcd_flags: bool = False) -> Node
         raise ConfigurationError(placed(context, str(error))) from None
 
 
-def _take_file(context: click.Context, _parameter: click.Parameter, path: Path | None) -> None:
+def _load_config_file(context: click.Context, _parameter: click.Parameter, path: Path | None) -> None:
     if path is not None:
         remember_file(context, read_config_file(path))
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 import click
 
 from meteora.durations import parse_duration
-from meteora.text_files import without_traces_of_files
+from meteora.text_files import strip_bom_and_newline
 
 
 class EnvironmentOption(click.Option):
@@ -20,7 +20,7 @@ class EnvironmentOption(click.Option):
 
     def resolve_envvar_value(self, ctx: click.Context) -> str | None:
         """Return the variable's value without a byte order mark or trailing newline."""
-        return without_traces_of_files(super().resolve_envvar_value(ctx) or "") or None
+        return strip_bom_and_newline(super().resolve_envvar_value(ctx) or "") or None
 
 
 class _Text(click.types.StringParamType):

@@ -16,7 +16,7 @@ import click
 from meteora.cli.output import warn
 from meteora.cli.standard_input import NAME, is_terminal, read_line
 from meteora.errors import ConfigurationError, printable
-from meteora.text_files import TextLines, decoded, read_file, without_traces_of_files
+from meteora.text_files import TextLines, decoded, read_file, strip_bom_and_newline
 
 VARIABLE: Final = "METEORA_PASSWORD"
 
@@ -40,10 +40,10 @@ def passwords_of(username: str, file: Path | None) -> Sequence[str]:
     if file is not None:
         return _read_passwords(file)
     variable = os.environ.get(VARIABLE, "")
-    if given := without_traces_of_files(variable):
+    if given := strip_bom_and_newline(variable):
         password = decoded(os.fsencode(given), VARIABLE)
         return [password] if given == variable else [password, variable]
-    return [asked_for(f"Password for {username}", "--password-file")]
+    return [prompt_password(f"Password for {username}", "--password-file")]
 
 
 def new_password(name: str, file: Path | None) -> str:
@@ -53,8 +53,8 @@ def new_password(name: str, file: Path | None) -> str:
         if password != password.strip():
             warn(f"the password in {file} begins or ends with a space, which is treated as part of the password")
         return password
-    password = asked_for(f"New password for {name}", "--new-password-file")
-    if is_terminal() and password != asked_for("Again", "--new-password-file"):
+    password = prompt_password(f"New password for {name}", "--new-password-file")
+    if is_terminal() and password != prompt_password("Again", "--new-password-file"):
         raise click.ClickException("the two passwords differ")
     return password
 
@@ -75,7 +75,7 @@ def _read_passwords(file: Path) -> Sequence[str]:
     return [password, f"\ufeff{password}"] if content.startswith(codecs.BOM_UTF8) else [password]
 
 
-def asked_for(prompt: str, option: str) -> str:
+def prompt_password(prompt: str, option: str) -> str:
     """Prompt for a password without echo. Without a terminal, read the next line of stdin.
 
     `option` is the password file option to suggest in the error message.

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from meteora.cli.connection import with_client, with_options_of_client
+from meteora.cli.connection import with_client, with_client_options
 from meteora.cli.output import warn
 from meteora.cli.parameters import TEXT
 
@@ -46,7 +46,7 @@ def or_from_archive(read: Callable[..., int]) -> Callable[[Callable[..., int]], 
         connected = with_client(functools.partial(command))
 
         @with_archive
-        @with_options_of_client
+        @with_client_options
         @functools.wraps(command)
         def either(archive: str | None, **options: Any) -> int:
             return connected(**options) if archive is None else read(archive, **options)
@@ -94,7 +94,7 @@ def archived_pairs(
             yield pairs
 
 
-def with_moment(command: Callable[..., Any]) -> Callable[..., Any]:
+def with_point_in_time(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add --revision and --at to a command, and print client warnings, such as for an imprecise time."""
 
     @functools.wraps(command)

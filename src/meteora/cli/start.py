@@ -15,7 +15,7 @@ from meteora.errors import MAJORITY_ADVICE, ClaimedByOtherCluster, Corruption, D
 from meteora.imports import without_collection
 from meteora.observability.logs import quieten_grpc
 
-_LOSSES: Final = (ClaimedByOtherCluster, Corruption, DirectoryDamaged, StateDiverged)
+_DATA_LOSS_ERRORS: Final = (ClaimedByOtherCluster, Corruption, DirectoryDamaged, StateDiverged)
 """Errors that mean that the member's data is lost or unusable."""
 
 _GROUPS: Final = {
@@ -81,7 +81,7 @@ def serve(config: NodeConfig, warnings: Sequence[str] | None = None, **hooks: Ca
 
     try:
         run(config, tuple(warnings_of(os.environ)) if warnings is None else warnings, **hooks)
-    except _LOSSES as loss:
+    except _DATA_LOSS_ERRORS as loss:
         # These errors recommend replacing the member, which requires a leader.
         advice = f"{MAJORITY_ADVICE}. If no member has its data, restore a backup"
         raise type(loss)(f"{str(loss).removesuffix('.')}. {advice}") from loss

@@ -78,7 +78,7 @@ def halt_descendants(number: int, without: Collection[int] = ()) -> list[int]:
     return list(halted)
 
 
-def _hears(fields: Sequence[bytes], group: int, number: int) -> bool:
+def _gets_terminal_signal(fields: Sequence[bytes], group: int, number: int) -> bool:
     """Return whether a process gets a signal that a terminal sends to `group`."""
     own_group, terminal, ignored = (int(fields[index]) for index in (2, 4, 30))
     return own_group == group and terminal != 0 and not ignored >> (number - 1) & 1
@@ -151,7 +151,9 @@ class _Supervisor:
         number = -(self._command.returncode or 0)
         if number in KEYBOARD:
             # Foreground processes got the same signal and may be cleaning up. Daemons and background jobs did not.
-            deaf = (pid for pid, fields in descendants().items() if not _hears(fields, self._group, number))
+            deaf = (
+                pid for pid, fields in descendants().items() if not _gets_terminal_signal(fields, self._group, number)
+            )
             _send(deaf, signal.SIGTERM)
             while self._reap() and not self._must_end():
                 self._wait(self._held_until - now())
@@ -186,10 +188,10 @@ class _Supervisor:
         for descriptor, _ in self._events.poll(1000 * max(min(seconds, CHECK_SECONDS), 0.0)):
             data = os.read(descriptor, 1024 * MESSAGE.size)
             if descriptor == self._channel:
-                self._take(data)
+                self._handle_messages(data)
         self._is_lost |= now() >= self._held_until
 
-    def _take(self, data: bytes) -> None:
+    def _handle_messages(self, data: bytes) -> None:
         if not data:
             self._events.unregister(self._channel)
             self._held_until = min(self._held_until, now())

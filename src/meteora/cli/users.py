@@ -189,7 +189,7 @@ def role_get(client: "Client", name: str) -> int:
     """Print the permissions of role NAME."""
     for permission in client.permissions_of(name):
         write_result(
-            _words_of(permission), access=permission.access, key=permission.key, range_end=permission.range_end
+            _format_permission(permission), access=permission.access, key=permission.key, range_end=permission.range_end
         )
     return SUCCESS
 
@@ -253,7 +253,7 @@ def _range(key: str, range_end: str, *, prefix: bool, from_key: bool) -> tuple[b
     return start, b"\x00" if from_key else os.fsencode(range_end)
 
 
-def _words_of(permission: "Permission") -> str:
+def _format_permission(permission: "Permission") -> str:
     from meteora.client import end_of_prefix  # noqa: PLC0415  slow import
 
     key, end = permission.key, permission.range_end

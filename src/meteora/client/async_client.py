@@ -84,7 +84,7 @@ class AsyncClient(AsyncReader, AsyncWriter, AsyncHistory, AsyncCoordination, Asy
         target = target_of(endpoints, tls)
         routes = Routes(target.endpoints, preferred_of(prefer, target))
         self._calls = self._make_calls(target, self._login, timeout_seconds, routes)
-        self._as_made = partial(
+        self._make_copy = partial(
             type(self),
             endpoints,
             timeout_seconds=timeout_seconds,
@@ -106,7 +106,7 @@ class AsyncClient(AsyncReader, AsyncWriter, AsyncHistory, AsyncCoordination, Asy
 
     def __reduce__(self) -> tuple[Callable[[], object], tuple[()]]:
         """Copy or pickle the client as a new client with the same settings."""
-        return self._as_made, ()
+        return self._make_copy, ()
 
     async def __aenter__(self) -> Self:
         return self

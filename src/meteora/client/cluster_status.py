@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from meteora.client.core.cluster_choice import Survey
-from meteora.client.core.outcome import Failure, of_other_cluster
+from meteora.client.core.outcome import Failure, other_cluster_failure
 from meteora.pb import raft_pb2
 
 MemberRole = Literal["leader", "follower", "candidate", "learner", "unreachable"]
@@ -108,7 +108,7 @@ def cluster_status(first: raft_pb2.NodeStatusReply, asked: Survey) -> ClusterSta
             by_id[answer.node_id] = answer
         else:
             # Releases before 0.4.0 answer requests for any cluster.
-            foreign.append(f"{endpoint} {of_other_cluster(answer.cluster_id).reason}")
+            foreign.append(f"{endpoint} {other_cluster_failure(answer.cluster_id).reason}")
     newest = max(by_id.values(), key=lambda answer: (not answer.is_closed, answer.term, answer.applied_index))
     latest = max(by_id.values(), key=lambda answer: answer.supported_level)
     members = sorted(newest.members, key=lambda member: member.id)
@@ -133,7 +133,7 @@ def _alarms(answers: Iterable[raft_pb2.NodeStatusReply]) -> tuple[str, ...]:
     return tuple(messages[key] for key in sorted(messages))
 
 
-def _room(answer: raft_pb2.NodeStatusReply) -> NodeRoom | None:
+def _disk_space(answer: raft_pb2.NodeStatusReply) -> NodeRoom | None:
     if not (answer.stored_bytes or answer.quota_bytes or answer.free_bytes):
         return None
     return NodeRoom(
@@ -153,7 +153,7 @@ def _member(member: raft_pb2.Member, answers: Mapping[int, raft_pb2.NodeStatusRe
         kv_address=member.address.kv_address,
         raft_address=member.address.raft_address,
         progress=None if answer is None else _progress(answer),
-        room=None if answer is None else _room(answer),
+        room=None if answer is None else _disk_space(answer),
         name=member.name,
         is_up=answer is not None or _is_connected(member.id, answers.values()),
         failure=attempt.reason if answer is None and isinstance(attempt, Failure) else "",

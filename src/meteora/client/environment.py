@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from meteora.client.tls import TlsConfig
 from meteora.errors import ConfigurationError
-from meteora.text_files import read_text, without_traces_of_files
+from meteora.text_files import read_text, strip_bom_and_newline
 
 _TLS_FIELDS: Final = {
     "METEORA_CACERT": "ca_file",
@@ -38,7 +38,7 @@ def with_environment(options: dict[str, Any]) -> dict[str, Any]:
 
 
 def _variable(name: str) -> str:
-    return without_traces_of_files(os.environ.get(name, ""))
+    return strip_bom_and_newline(os.environ.get(name, ""))
 
 
 def _password() -> str:

@@ -104,7 +104,7 @@ def activity_of(
     answered = {each.node_id for each in replies}
 
     def table(name: str) -> tuple[Load, ...]:
-        rows = _added(row for reply in replies for row in getattr(reply, name))
+        rows = _summed(row for reply in replies for row in getattr(reply, name))
         rows.sort(key=lambda row: row.size_bytes if request.by_bytes else row.reads + row.writes, reverse=True)
         return tuple(rows[:limit])
 
@@ -115,7 +115,7 @@ def activity_of(
     ]
     return Activity(
         seconds=request.milliseconds / 1000,
-        total=_added([pb.Load(), *(reply.total for reply in replies)])[0],
+        total=_summed([pb.Load(), *(reply.total for reply in replies)])[0],
         clients=table("clients"),
         hosts=table("hosts"),
         prefixes=table("prefixes"),
@@ -128,7 +128,7 @@ def _caller(caller: pb.Caller) -> dict[str, str]:
     return {"user": caller.user, "address": caller.address, "certificate": caller.certificate}
 
 
-def _added(rows: Iterable[pb.Load]) -> list[Load]:
+def _summed(rows: Iterable[pb.Load]) -> list[Load]:
     """Sum the rows that have the same caller and prefix."""
     alike: dict[tuple[bytes, ...], list[pb.Load]] = {}
     for row in rows:

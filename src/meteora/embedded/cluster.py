@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple, Self
 
 from meteora.client import AsyncClient, Client
-from meteora.client.core.processes import Home
+from meteora.client.core.processes import OwnerProcess
 from meteora.embedded.arguments import reject_ignored
 from meteora.embedded.claim import Claim
 from meteora.embedded.clients import Clients
@@ -46,7 +46,7 @@ class Member:
         self._links = links
         self._isolated = isolated
         self._is_paused = False
-        self._started_in = Home()
+        self._started_in = OwnerProcess()
 
     def __repr__(self) -> str:
         return f"<node {self.id} at {self.endpoint}>"
@@ -64,7 +64,7 @@ class Member:
     def start(self) -> None:
         """Restart the node unless it is running."""
         if self._claim.restart():
-            self._started_in = Home()
+            self._started_in = OwnerProcess()
 
     def pause(self) -> None:
         """Pause the node with SIGSTOP. Its connections stay open but unresponsive."""
@@ -103,7 +103,7 @@ class Cluster:
         """The nodes, by ascending id."""
         self._clients = Clients(timeout_seconds=TIMEOUT_SECONDS)
         self._isolated: set[int] = set()
-        self._home = Home()
+        self._home = OwnerProcess()
         self._claims: list[Claim] = []
         with ExitStack() as parts:
             ports = ReservedPorts()

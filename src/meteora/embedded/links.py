@@ -7,7 +7,7 @@ from itertools import permutations
 from random import Random
 from typing import Any
 
-from meteora.client.core.processes import Home
+from meteora.client.core.processes import OwnerProcess
 from meteora.embedded.process import LOOPBACK, ReservedPorts
 from meteora.embedded.proxy import Proxy
 
@@ -20,7 +20,7 @@ class Links:
         self._raft_ports = raft_ports
         self._ports = {link: ports.reserve() for link in permutations(raft_ports, 2)}
         self._proxies = {link: Proxy(LOOPBACK, raft_ports[link[1]], Random(0)) for link in self._ports}
-        self._home = Home()
+        self._home = OwnerProcess()
         self._loop = asyncio.new_event_loop()
         self._thread = threading.Thread(target=self._loop.run_forever, name="meteora links", daemon=True)
         self._thread.start()

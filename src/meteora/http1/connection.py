@@ -12,7 +12,7 @@ import h11
 
 from meteora.tls import PeerCertificate
 from meteora.web import Request, Response, WebApplication, text_response
-from meteora.web.application import crowded
+from meteora.web.application import body_budget_exceeded
 from meteora.web.messages import BODY_SECONDS, BODY_STEP_BYTES, WRITE_SECONDS, split_target
 
 MAX_CONNECTIONS: Final = 1024
@@ -23,7 +23,7 @@ for its client. If none is waiting for its client, the new connection is rejecte
 MAX_HEAD_BYTES: Final = 32 * 1024
 """Maximum size of the request line and headers, in bytes."""
 
-MAX_AHEAD_BYTES: Final = 256 * 1024
+MAX_PIPELINED_BYTES: Final = 256 * 1024
 """Maximum pipelined bytes to buffer while a request is being handled. If the client sends more, the node closes the
 connection after the current response.
 """
@@ -113,10 +113,10 @@ class Http1Connection:
         """Whether no byte of the next request has arrived."""
         self._swept_since: float | None = None
         """Start of the idle period seen by the last sweep, or None if the connection was not idle."""
-        self._is_closing = self._is_leaving = self._is_flooded = False
+        self._is_closing = self._is_leaving = self._is_pipeline_full = False
         self._is_stream = False
         """Whether the response streams until the client disconnects."""
-        self._room: asyncio.Future[None] | None = None
+        self._writable: asyncio.Future[None] | None = None
         """Future that resolves when writing resumes, or None if writing is not paused."""
         self._wait(HEAD_SECONDS)
 
@@ -136,10 +136,10 @@ class Http1Connection:
         self._advance()
 
     def _keep(self, data: bytes) -> None:
-        if self._unread_bytes + len(self._ahead) + len(data) > MAX_AHEAD_BYTES:
-            self._is_flooded = True
+        if self._unread_bytes + len(self._ahead) + len(data) > MAX_PIPELINED_BYTES:
+            self._is_pipeline_full = True
             self._ahead.clear()
-        if not self._is_flooded:
+        if not self._is_pipeline_full:
             self._ahead += data
 
     def eof_received(self) -> bool | None:
@@ -160,12 +160,12 @@ class Http1Connection:
 
     def pause_writing(self) -> None:
         """Pause the response, like `asyncio.Protocol.pause_writing`."""
-        if self._room is None:
-            self._room = self._loop.create_future()
+        if self._writable is None:
+            self._writable = self._loop.create_future()
 
     def resume_writing(self) -> None:
         """Resume the response, like `asyncio.Protocol.resume_writing`."""
-        room, self._room = self._room, None
+        room, self._writable = self._writable, None
         if room is not None and not room.done():
             room.set_result(None)
 
@@ -219,7 +219,7 @@ class Http1Connection:
             while self._task is None and not self._is_closing:
                 event = self._h11.next_event()
                 if event is h11.NEED_DATA:
-                    self._invite_body()
+                    self._send_continue()
                     return
                 self._take(event)
         except h11.RemoteProtocolError as error:
@@ -240,7 +240,7 @@ class Http1Connection:
     def _begin(self, head: h11.Request) -> None:
         self._head = head
         self._chunks = 0
-        self._max_body_bytes = self._application.body_bytes(*_asked(head))
+        self._max_body_bytes = self._application.body_bytes(*_method_and_target(head))
         self._wait(BODY_SECONDS)
         fields = dict(head.headers)
         is_chunked = b"transfer-encoding" in fields
@@ -256,7 +256,7 @@ class Http1Connection:
         elif int(stated) > self._max_body_bytes:
             self._refuse_body()
 
-    def _invite_body(self) -> None:
+    def _send_continue(self) -> None:
         if self._head is not None and self._h11.they_are_waiting_for_100_continue:
             self._write(h11.InformationalResponse(status_code=100, headers=[]))
 
@@ -265,20 +265,20 @@ class Http1Connection:
             self._refuse_body()
         elif self._chunks > MAX_SMALL_CHUNKS + len(self._body) // SMALL_CHUNK_BYTES:
             self.refuse(400, f"more than {MAX_SMALL_CHUNKS} chunks of less than {SMALL_CHUNK_BYTES} bytes in a body")
-        elif self._application.take_in(len(data)):
+        elif self._application.reserve_body(len(data)):
             self._body += data
             if len(self._body) % BODY_STEP_BYTES < len(data):
                 self._wait(BODY_SECONDS)
         else:
-            self._refuse(crowded())
+            self._refuse(body_budget_exceeded())
 
     def _refuse_body(self) -> None:
         assert self._head is not None
-        self._refuse(self._application.too_long(*_asked(self._head)))
+        self._refuse(self._application.too_long(*_method_and_target(self._head)))
 
     def _drop_body(self) -> bytes:
         body = bytes(self._body)
-        self._application.let_go(len(body))
+        self._application.release_body(len(body))
         self._body.clear()
         self._head = None
         return body
@@ -286,7 +286,7 @@ class Http1Connection:
     def _serve(self) -> None:
         head = self._head
         assert head is not None
-        method, target = _asked(head)
+        method, target = _method_and_target(head)
         host, target = split_target(target)
         headers = list(head.headers)
         if host is not None:
@@ -333,7 +333,7 @@ class Http1Connection:
 
     def _write_head(self, response: Response) -> None:
         headers = response.head()
-        if self._is_leaving or self._is_flooded:
+        if self._is_leaving or self._is_pipeline_full:
             headers.append((b"connection", b"close"))
         self._write(h11.Response(status_code=response.status, reason=_reason(response.status), headers=headers))
 
@@ -344,7 +344,7 @@ class Http1Connection:
 
     async def _drained(self) -> None:
         """Wait until the client has read enough. Raise `_Unread` if it reads too slowly."""
-        while (room := self._room) is not None:
+        while (room := self._writable) is not None:
             unsent_bytes = self._transport.get_write_buffer_size()
             await asyncio.wait([room], timeout=WRITE_SECONDS)
             if not room.done() and self._transport.get_write_buffer_size() > unsent_bytes - BODY_STEP_BYTES:
@@ -357,7 +357,7 @@ class Http1Connection:
         if task.cancelled() or task.exception() is not None:
             # The response is incomplete, and can't be continued.
             self._abort()
-        elif self._is_leaving or self._is_flooded or self._h11.our_state is not h11.DONE:
+        elif self._is_leaving or self._is_pipeline_full or self._h11.our_state is not h11.DONE:
             self._close()
         else:
             self._next()
@@ -402,7 +402,7 @@ class Http1Connection:
         self._transport.close()
 
 
-def _asked(head: h11.Request) -> tuple[str, str]:
+def _method_and_target(head: h11.Request) -> tuple[str, str]:
     """Return the method and the target."""
     return head.method.decode("latin-1"), head.target.decode("latin-1")
 

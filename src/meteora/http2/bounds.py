@@ -16,7 +16,7 @@ from typing import Final, Protocol
 STALE_SECONDS: Final = 5.0
 """Seconds after which a holder counts as stalled and is evicted first."""
 
-ROOM_SHARE: Final = 8
+EVICTION_SHARE: Final = 8
 """An eighth of the limit is freed at a time, because the search for the largest connections is expensive."""
 
 
@@ -41,7 +41,7 @@ class Holder(Protocol):
     def owner(self) -> object:
         """The request's connection, or the holder itself if it is a connection."""
 
-    def let_go(self) -> None:
+    def evict(self) -> None:
         """Drop the request or the connection, which frees its bytes."""
 
 
@@ -60,7 +60,7 @@ class HeldBytes:
         self._max_bytes = max_bytes
         self._clock = clock
         self.total = 0
-        self.let_go = 0
+        self.evict = 0
         """Number of evicted holders."""
         self._shares: dict[Holder, _Share] = {}
         """Held bytes per holder, in insertion order."""
@@ -103,19 +103,19 @@ class HeldBytes:
             self.total -= share.count
 
     def _evict(self) -> None:
-        enough = self._max_bytes - self._max_bytes // ROOM_SHARE
+        enough = self._max_bytes - self._max_bytes // EVICTION_SHARE
         stale_since = self._clock() - STALE_SECONDS
         stale = [holder for holder, share in self._shares.items() if share.since < stale_since]
-        for holder in (*stale, *self._greediest()):
+        for holder in (*stale, *self._largest_first()):
             if self.total <= enough:
                 return
             # Dropping one holder may have dropped others.
             if holder in self._shares:
                 self.drop(holder)
-                self.let_go += 1
-                holder.let_go()
+                self.evict += 1
+                holder.evict()
 
-    def _greediest(self) -> list[Holder]:
+    def _largest_first(self) -> list[Holder]:
         """Return all holders, sorted by their connection's held bytes (largest first), then newest first."""
         totals: dict[object, int] = {}
         for holder, share in self._shares.items():

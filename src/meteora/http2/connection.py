@@ -77,7 +77,7 @@ class Connection(Sender):
         self._keepalive: Keepalive | None = None
         self._takes_turns = False
         """Whether frames that exceed a time slice are deferred with `_wait_for_turn`."""
-        self.is_in_program = False
+        self.is_on_application_thread = False
         """Whether an application thread calls `data_received`. If so, unexpected exceptions propagate, because the
         application's signal handlers may have raised them.
         """
@@ -93,7 +93,7 @@ class Connection(Sender):
         except ConnectionFault as fault:
             self.fail(fault.code, str(fault))
         except Exception:
-            if self.is_in_program:
+            if self.is_on_application_thread:
                 raise
             # Notify the peer even if the cause is a bug.
             _log.exception("connection closed after an internal error")
@@ -151,7 +151,7 @@ class Connection(Sender):
         """End a stream and send RST_STREAM."""
         if self.streams.get(stream.id) is stream:
             self._forget(stream)
-            self._note_given_up(stream.id)
+            self._record_local_reset(stream.id)
             self._write_control(frames.rst_stream_frame(stream.id, code))
             stream.end(StreamReset(reason, code))
 
@@ -253,7 +253,7 @@ class Connection(Sender):
         except StreamFault as fault:
             stream = self.streams.get(stream_id)
             if stream is None:
-                self._note_given_up(stream_id)
+                self._record_local_reset(stream_id)
                 self._write_control(frames.rst_stream_frame(stream_id, fault.code))
             else:
                 self._refuse(stream, fault.code, str(fault))
@@ -419,7 +419,7 @@ class Connection(Sender):
     def _on_data_of_closed(self, stream_id: int) -> None:
         """Handle data on a closed stream. The data may have been in flight when the stream was closed."""
 
-    def _note_given_up(self, stream_id: int) -> None:
+    def _record_local_reset(self, stream_id: int) -> None:
         """Record that this side has reset a stream, for which frames may still be in flight."""
 
     def _on_reset(self) -> None:

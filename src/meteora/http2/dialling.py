@@ -27,7 +27,7 @@ async def open_socket(host: str, port: int, source_host: str | None = None) -> s
     `source_host` is the source IP address. If it is not local or has the wrong family, the OS chooses the source
     address.
     """
-    return await first_to_connect(in_turns(await addresses_of(host, port)), source_host)
+    return await first_to_connect(interleave_families(await addresses_of(host, port)), source_host)
 
 
 async def connect_protocol(protocol: asyncio.Protocol, sock: socket.socket, **options: Any) -> None:
@@ -68,7 +68,7 @@ async def first_to_connect(addresses: Sequence[Address], source_host: str | None
     raise cause_of(failures)
 
 
-def in_turns(addresses: Iterable[Address]) -> list[Address]:
+def interleave_families(addresses: Iterable[Address]) -> list[Address]:
     """Deduplicate addresses and interleave their families, starting with the first address."""
     by_family: dict[int, list[Address]] = {}
     for family, address in dict.fromkeys(addresses):

@@ -65,15 +65,15 @@ class Endpoint(EndpointState[ServerConnection]):
 
     def _accept(self, tls: IncomingTls | None, protocols: Protocols | None) -> asyncio.Protocol:
         reason = f"more than {self.bounds.max_connections} at a time"
-        if not self._takes_connection(reason):
+        if not self._admit_connection(reason):
             self.refused_connections += 1
-            self.told.warning("connections are refused", "connections", reason=reason)
-            return _TurnedAway()
+            self.once_log.warning("connections are refused", "connections", reason=reason)
+            return _RejectedConnection()
         if tls is None:
             return ServerConnection(self, protocols)
-        return tls.new_layer(lambda: ServerConnection(self, protocols), _farewell)
+        return tls.new_layer(lambda: ServerConnection(self, protocols), _encode_rejection)
 
-    def _takes_connection(self, reason: str) -> bool:
+    def _admit_connection(self, reason: str) -> bool:
         """Return whether another connection fits. At the limit, first evict the oldest pending handshake."""
         if self._tls is not None and self._tls.handshakes and self._free_connections() <= 0:
             self._tls.drop_oldest(reason)
@@ -83,7 +83,7 @@ class Endpoint(EndpointState[ServerConnection]):
         return self.bounds.max_connections - len(self.connections) - (0 if self._tls is None else self._tls.handshakes)
 
     def _warn_of_exhaustion(self, error: OSError) -> None:
-        self.told.warning("the node can't accept connections", "accept", cause=error.strerror)
+        self.once_log.warning("the node can't accept connections", "accept", cause=error.strerror)
 
     def _sweep(self, loop: asyncio.AbstractEventLoop) -> None:
         self._sweeper = loop.call_later(SWEEP_SECONDS, self._sweep, loop)
@@ -138,7 +138,7 @@ class Endpoint(EndpointState[ServerConnection]):
             await asyncio.wait([connection.closed for connection in self.connections], timeout=seconds)
 
 
-class _TurnedAway(asyncio.Protocol):
+class _RejectedConnection(asyncio.Protocol):
     """A rejected connection. It closes without a response, because the client's protocol is unknown."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -146,7 +146,7 @@ class _TurnedAway(asyncio.Protocol):
         transport.close()
 
 
-def _farewell(said: bytes, reason: str) -> bytes:
+def _encode_rejection(said: bytes, reason: str) -> bytes:
     """Encode a rejection as GOAWAY, or as HTTP/1.1 if the client's first bytes are not the HTTP/2 preface.
 
     No SETTINGS frame precedes the GOAWAY. Otherwise the client would treat the connection as successful and reconnect

@@ -6,7 +6,7 @@ from typing import Final, Generic, Protocol, TypeVar
 
 from meteora.http2.bounds import Bounds, HeldBytes
 from meteora.http2.headers import Headers
-from meteora.http2.known_headers import KnownRoutes
+from meteora.http2.known_headers import RouteCache
 from meteora.http2.server_stream import Route
 from meteora.http2.turns import Turns
 from meteora.observability.logs import OnceLog, get_logger
@@ -17,7 +17,7 @@ RESERVED_REQUESTS: Final = 4096
 limit keeps ordinary requests from starving them.
 """
 
-TOLD_AGAIN_SECONDS: Final = 60.0
+LOG_REPEAT_SECONDS: Final = 60.0
 """Seconds between log lines about rejected clients."""
 
 ConnectionT = TypeVar("ConnectionT")
@@ -64,7 +64,7 @@ class Protocols:
     """The routes and protocols that a group of listeners serves."""
 
     def __init__(self, route: Callable[[Headers], Route], open_other: OpenOther | None = None) -> None:
-        self.routes = KnownRoutes(route)
+        self.routes = RouteCache(route)
         self.open_other = open_other
         """Factory for connections that don't use HTTP/2. If None, such connections are rejected."""
         self.speaks_http2 = True
@@ -86,6 +86,6 @@ class EndpointState(Protocols, Generic[ConnectionT]):
         """Whether a connection or request was rejected between the last two sweeps."""
         self.refused_connections = self.refused_requests = 0
         """Total connections and requests rejected because of the limits."""
-        self.told = OnceLog(_log, again_after_seconds=TOLD_AGAIN_SECONDS)
+        self.once_log = OnceLog(_log, again_after_seconds=LOG_REPEAT_SECONDS)
         self.connections: set[ConnectionT] = set()
         self.is_stopping = False

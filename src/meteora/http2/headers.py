@@ -39,7 +39,9 @@ _STATUS: Final = frozenset([b":status"])
 _STATUS_VALUE: Final = re.compile(rb"[1-9][0-9]{2}")
 _CONNECT: Final = frozenset([b":method", b":authority"])
 _NONE: Final[frozenset[bytes]] = frozenset()
-_OF_HTTP_1: Final = frozenset([b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"])
+_HTTP1_ONLY_HEADERS: Final = frozenset(
+    [b"connection", b"keep-alive", b"proxy-connection", b"transfer-encoding", b"upgrade"]
+)
 
 _ROUTING: Final = _PSEUDO | frozenset([b"content-length", b"content-type", b"expect", b"host", b"te"])
 """Names of the headers that select the route of a request."""
@@ -135,7 +137,7 @@ def _check_fields(headers: Headers, allowed: frozenset[bytes]) -> set[bytes]:
 
 
 def _check_regular(name: bytes, value: bytes) -> None:
-    if not name or name in _OF_HTTP_1 or (name == b"te" and value != b"trailers") or not _is_value(value):
+    if not name or name in _HTTP1_ONLY_HEADERS or (name == b"te" and value != b"trailers") or not _is_value(value):
         raise _malformed(name)
     for at in range(len(name)):
         if not _IS_IN_NAME[name[at]]:

@@ -30,7 +30,7 @@ _NO_TUNNEL: Final = Route(lambda stream: stream.send_headers(_NOT_IMPLEMENTED, i
 """The route for CONNECT: a node is not a proxy."""
 
 
-class KnownRoutes:
+class RouteCache:
     """An endpoint's route cache, keyed by the routing headers."""
 
     def __init__(self, route: Callable[[Headers], Route]) -> None:
@@ -71,35 +71,35 @@ class KnownRoutes:
         return routed
 
 
-class KnownHeaders:
+class HeaderCache:
     """A connection's cache of parsed header blocks.
 
     Invariant: the cache is cleared whenever the dynamic table changes, because the same bytes may then decode
     differently.
     """
 
-    __slots__ = ("_decoder", "_is_lasting", "_routes", "blocks")
+    __slots__ = ("_decoder", "_is_cacheable", "_routes", "blocks")
 
-    def __init__(self, routes: KnownRoutes, decoder: HeaderDecoder) -> None:
+    def __init__(self, routes: RouteCache, decoder: HeaderDecoder) -> None:
         self._routes = routes
         self._decoder = decoder
         self.blocks: dict[bytes, Known] = {}
-        self._is_lasting = False
+        self._is_cacheable = False
         """Whether the last decoded block left the dynamic table unchanged, and so can be cached."""
 
     def decode(self, block: bytes) -> list[Field]:
         """Decode a header block that is not in the cache."""
         generation = self._decoder.generation
         headers = self._decoder.fields(block)
-        self._is_lasting = self._decoder.generation == generation
-        if self.blocks and not self._is_lasting:
+        self._is_cacheable = self._decoder.generation == generation
+        if self.blocks and not self._is_cacheable:
             self.forget()
         return headers
 
     def learn(self, block: bytes, headers: list[Field]) -> Known:
         """Resolve the route of the last decoded block, and cache it if possible. May raise `StreamFault`."""
         known = self._routes.meaning(headers)
-        if self._is_lasting and len(block) <= MAX_BLOCK_BYTES:
+        if self._is_cacheable and len(block) <= MAX_BLOCK_BYTES:
             if len(self.blocks) >= MAX_BLOCKS:
                 self.forget()
             if self._routes.blocks < MAX_KNOWN:

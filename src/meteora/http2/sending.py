@@ -119,7 +119,7 @@ class Sender(StreamOwner):
         except (AttributeError, OSError, struct.error):
             return None
 
-    def bytes_taken(self) -> tuple[int, int] | None:
+    def acknowledged_and_written_bytes(self) -> tuple[int, int] | None:
         """Return the bytes that the peer's TCP stack has acknowledged, and the total bytes written.
 
         Both counts include TLS overhead. Return None if the OS doesn't report them.

@@ -16,7 +16,7 @@ from meteora.http2.connection import opening_frames
 from meteora.http2.endpoint_state import EndpointState, OtherConnection, Protocols
 from meteora.http2.frames import MAX_STREAM_ID, PING, PREFACE, ConnectionFault, ErrorCode, Setting, StreamFault
 from meteora.http2.headers import Field, check_trailers
-from meteora.http2.known_headers import KnownHeaders
+from meteora.http2.known_headers import HeaderCache
 from meteora.http2.peers import peer_of
 from meteora.http2.server_stream import Responder, ServerStream, Taken
 from meteora.http2.stream import Stream, StreamEnded
@@ -40,7 +40,7 @@ DRAIN_SECONDS: Final = 0.5
 WHOLE_BYTES: Final = 256 << 10
 """Body size in bytes above which a request is dispatched before it is complete."""
 
-_MAX_GIVEN_UP: Final = MAX_RESETS
+_MAX_REMEMBERED_RESETS: Final = MAX_RESETS
 """Number of locally reset streams to remember. Older streams no longer have frames in flight."""
 
 _MAX_SKIPPED: Final = 64
@@ -73,7 +73,7 @@ class ServerConnection(Responder):
         """The most recent ranges of stream ids that the client skipped."""
         self._given_up: dict[int, None] = {}
         """Streams that this side reset recently, oldest first. Their frames may still be in flight."""
-        self._known = KnownHeaders(self._protocols.routes, self._decoder)
+        self._known = HeaderCache(self._protocols.routes, self._decoder)
         self._is_leaving = False
         """Whether the final GOAWAY was sent."""
         self.heard: asyncio.Future[None] | None = None
@@ -146,7 +146,7 @@ class ServerConnection(Responder):
         super().connection_lost(exc)
         self._endpoint.connections.discard(self)
         self._known.forget()
-        self._note_heard()
+        self._finish_drain()
         self._own_bytes.end()
         if self._other is not None:
             self._other.connection_lost()
@@ -192,7 +192,7 @@ class ServerConnection(Responder):
         """The connection that the held bytes are charged to, which is this connection."""
         return self
 
-    def let_go(self) -> None:
+    def evict(self) -> None:
         """Disconnect the client to free memory."""
         if self._is_paused:
             self.abort()  # The client would not read the reason.
@@ -212,10 +212,10 @@ class ServerConnection(Responder):
         self.heard = self.loop.create_future()
         if self._other is not None:
             self._other.drain()
-            self._note_heard()
+            self._finish_drain()
         elif self._missing_preface or self._is_leaving or self._is_closing:
             self.leave()
-            self._note_heard()
+            self._finish_drain()
         else:
             self._write(frames.goaway_frame(MAX_STREAM_ID, ErrorCode.NO_ERROR) + frames.frame(PING, 0, 0, _DRAINED))
             self._drainer = self.loop.call_later(DRAIN_SECONDS, self.leave)
@@ -224,7 +224,7 @@ class ServerConnection(Responder):
         if payload == _DRAINED and self._drainer is not None:
             self.leave()
 
-    def _note_heard(self) -> None:
+    def _finish_drain(self) -> None:
         if self._drainer is not None:
             self._drainer.cancel()
             self._drainer = None
@@ -233,7 +233,7 @@ class ServerConnection(Responder):
 
     def leave(self) -> None:
         """Stop accepting requests, and close the connection after the last response."""
-        self._note_heard()
+        self._finish_drain()
         if self._other is not None:
             self._other.leave()
         elif not self._is_closing and not self._is_leaving:
@@ -265,10 +265,10 @@ class ServerConnection(Responder):
         streams = list(self.streams.values())
         self._is_active = any(stream.queue for stream in streams)
         if self._is_active:
-            self._taken = Taken(self._taken.now, *(self.bytes_taken() or (0, 0)))
+            self._taken = Taken(self._taken.now, *(self.acknowledged_and_written_bytes() or (0, 0)))
         for stream in streams:
             assert isinstance(stream, ServerStream)
-            self.held.let_go += stream.sweep(self._taken, is_crowded=is_crowded)
+            self.held.evict += stream.sweep(self._taken, is_crowded=is_crowded)
             self._is_active |= not stream.is_opened
 
     def is_idle_again(self) -> bool:
@@ -313,12 +313,12 @@ class ServerConnection(Responder):
     def _on_data_of_closed(self, stream_id: int) -> None:
         if not self._may_get_frames(stream_id):
             self._on_reset()
-            self._note_given_up(stream_id)
+            self._record_local_reset(stream_id)
             self._write_control(frames.rst_stream_frame(stream_id, ErrorCode.STREAM_CLOSED))
 
-    def _note_given_up(self, stream_id: int) -> None:
+    def _record_local_reset(self, stream_id: int) -> None:
         self._given_up[stream_id] = None
-        if len(self._given_up) > _MAX_GIVEN_UP:
+        if len(self._given_up) > _MAX_REMEMBERED_RESETS:
             del self._given_up[next(iter(self._given_up))]
 
     def _on_reset(self) -> None:
@@ -358,19 +358,19 @@ class ServerConnection(Responder):
         endpoint, is_reserved = self._endpoint, known.route.is_reserved
         limit, total = endpoint.max_requests[is_reserved], endpoint.requests[is_reserved] + 1
         if total > limit and not is_admitted(limit, total, len(self.streams)):
-            self._turn_away(ServerStream(self, stream_id, self._peer_stream_window, known))
+            self._reject_request(ServerStream(self, stream_id, self._peer_stream_window, known))
             return
         self._open(ServerStream(self, stream_id, self._peer_stream_window, known), is_end=is_end)
 
-    def _turn_away(self, stream: ServerStream) -> None:
+    def _reject_request(self, stream: ServerStream) -> None:
         endpoint = self._endpoint
         endpoint.refused_requests += 1
         is_reserved = stream.known.route.is_reserved
         reason = f"more than {endpoint.max_requests[is_reserved]} requests at a time: try again later"
-        endpoint.told.warning("requests are refused", "requests", reason=reason)
+        endpoint.once_log.warning("requests are refused", "requests", reason=reason)
         self.streams[stream.id] = stream
         endpoint.requests[is_reserved] += 1
-        stream.let_go(reason, ErrorCode.REFUSED_STREAM)
+        stream.evict(reason, ErrorCode.REFUSED_STREAM)
 
     def _open(self, stream: ServerStream, *, is_end: bool) -> None:
         self.streams[stream.id] = stream
@@ -436,6 +436,6 @@ class ServerConnection(Responder):
         """Mark the response as complete, and reset the stream if the client is still sending."""
         if not stream.is_remote_done:
             self._write_control(frames.rst_stream_frame(stream.id, ErrorCode.NO_ERROR))
-            self._note_given_up(stream.id)
+            self._record_local_reset(stream.id)
             stream.is_remote_done = True
         super().finish_local(stream)

@@ -93,7 +93,7 @@ class Taken(NamedTuple):
     at_last: int = 0
     """The count that will be reached once all written bytes are acknowledged."""
 
-    def goes_on_before(self, position: int) -> bool:
+    def is_progressing_toward(self, position: int) -> bool:
         """Return whether the client was short of `position` at the previous sweep and has progressed since.
 
         On a slow link, delivering the bytes already written can take longer than a sweep interval.
@@ -260,7 +260,7 @@ class ServerStream(Stream):
         """Mark the request as started, so that it can no longer be rejected as having had no effect."""
         self._has_begun = True
 
-    def let_go(
+    def evict(
         self,
         reason: str = "this node's client buffers are full: try again later",
         code: ErrorCode = ErrorCode.ENHANCE_YOUR_CALM,
@@ -317,8 +317,8 @@ class ServerStream(Stream):
         self._swept = received, sum(map(len, self.queue or ()))
         if before != self._swept:
             self._sent_until = taken.at_last
-        elif is_crowded and self._is_waiting and not (self.queue and taken.goes_on_before(self._sent_until)):
-            self.let_go("the server is overloaded, and this request made no progress: try again later")
+        elif is_crowded and self._is_waiting and not (self.queue and taken.is_progressing_toward(self._sent_until)):
+            self.evict("the server is overloaded, and this request made no progress: try again later")
             return True
         if before is not None and not self.is_opened and not self.is_remote_done:
             self.open()

@@ -77,9 +77,9 @@ class Copier:
             async for page in pages:
                 count += len(page)
                 await self._leases.ensure(each.lease for each in page)
-                await self._target.take_keys(revision, page)
+                await self._target.store_keys(revision, page)
         await self._target.end_keys(revision)
-        await self._leases.list_anew()
+        await self._leases.sync_with_source()
         self.revision = revision
         return Copied(revision, count, len(self._leases))
 
@@ -90,17 +90,17 @@ class Copier:
             while self.revision < last:
                 for events in in_parts(by_revision(await feed.next())):
                     await self._leases.ensure(each.kv.lease for each in events)
-                    await self._target.take_events(events, self._leases)
+                    await self._target.replay_events(events, self._leases)
                     self.revision = events[-1].kv.mod_revision
                 if monotonic() >= list_at:
-                    await self._leases.list_anew()
+                    await self._leases.sync_with_source()
                     list_at = monotonic() + LIST_SECONDS
                 if stopped.is_set() and last == inf:
                     last = await self._source.revision()
 
     async def _compare(self) -> None:
         """Raise a `RequestError` unless the copy equals the source at the last revision that was copied."""
-        await self._leases.list_anew()
+        await self._leases.sync_with_source()
         await self._leases.compare()
         revision, fields = await self._target_store.revision(), ["value", "lease"]
         if self._target.keeps_revisions:

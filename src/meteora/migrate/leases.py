@@ -79,7 +79,7 @@ class CopiedLeases:
         """Grant the leases that the copy lacks, with their TTLs from the source."""
         await for_each(self._grant, {each for each in leases if each and each not in self._leases})
 
-    async def list_anew(self) -> None:
+    async def sync_with_source(self) -> None:
         """Copy the source's new leases, and revoke leases that are gone at the source and have no keys in the copy."""
         listed = {each.ID for each in (await self._source.ask(LEASES, rpc_pb2.LeaseLeasesRequest())).leases}
         await self.ensure(listed)

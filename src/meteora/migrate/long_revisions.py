@@ -24,7 +24,7 @@ PAGE_KEYS: Final = 500
 """Page size for comparing the copy's keys with the deleted keys."""
 
 
-async def repeat_by_cause(copy: EtcdStore, leases: CopiedLeases, events: Sequence[kv_pb2.Event]) -> bool:
+async def replay_as_one_request(copy: EtcdStore, leases: CopiedLeases, events: Sequence[kv_pb2.Event]) -> bool:
     """Replay one revision on Meteora. Return False, changing nothing, if no single request produces these events."""
     revision = events[0].kv.mod_revision
     first = await copy.ask(RANGE, rpc_pb2.RangeRequest(key=events[0].kv.key, keys_only=True))

@@ -14,7 +14,7 @@ from meteora.config import MAX_KEY_BYTES
 from meteora.errors import ChangeRefused, InvalidRequest
 from meteora.migrate.etcd_store import ALL, EtcdStore, named
 from meteora.migrate.leases import CopiedLeases, for_each
-from meteora.migrate.long_revisions import TXN_OPERATIONS, delete_of, is_delete, put_of, repeat_by_cause
+from meteora.migrate.long_revisions import TXN_OPERATIONS, delete_of, is_delete, put_of, replay_as_one_request
 from meteora.pb.etcd import copy_pb2, kv_pb2, rpc_pb2
 
 REQUEST_BYTES: Final = 1 << 20
@@ -26,7 +26,7 @@ REQUEST_ITEMS: Final = 500
 MAX_TRANSACTIONS: Final = 8
 """Maximum concurrent transactions sent to etcd, each with different keys."""
 
-_REPEATABLE: Final = replace(TRANSACTION, is_harmless=lambda _: True)
+_REPEATABLE: Final = replace(TRANSACTION, is_idempotent=lambda _: True)
 """A retryable transaction. The copier is the only writer, and its final comparison would detect a late write."""
 
 _Item = TypeVar("_Item", bound=Message)
@@ -39,7 +39,7 @@ class CopyTarget(Protocol):
     """Whether the target preserves the source's revisions."""
 
     @abstractmethod
-    async def take_keys(self, revision: int, keys: Sequence[kv_pb2.KeyValue]) -> None:
+    async def store_keys(self, revision: int, keys: Sequence[kv_pb2.KeyValue]) -> None:
         """Store one page of the keys at `revision`."""
 
     @abstractmethod
@@ -47,7 +47,7 @@ class CopyTarget(Protocol):
         """Finish the initial copy after the last page."""
 
     @abstractmethod
-    async def take_events(self, events: Sequence[kv_pb2.Event], leases: CopiedLeases) -> None:
+    async def replay_events(self, events: Sequence[kv_pb2.Event], leases: CopiedLeases) -> None:
         """Replay one batch from `in_parts`, which contains only complete revisions."""
 
 
@@ -81,25 +81,25 @@ class MeteoraTarget(CopyTarget):
     def __init__(self, store: EtcdStore) -> None:
         self._store = store
 
-    async def take_keys(self, revision: int, keys: Sequence[kv_pb2.KeyValue]) -> None:
+    async def store_keys(self, revision: int, keys: Sequence[kv_pb2.KeyValue]) -> None:
         """Store one page of keys, preserving their revisions."""
         for part in in_parts([each] for each in keys):
             _ensure_short(part)
-            with _naming_longest(part):
+            with _reporting_largest(part):
                 await self._store.ask(COPY, copy_pb2.CopyReq(revision=revision, keys=part))
 
     async def end_keys(self, revision: int) -> None:
         """Set the revision, which is needed even if the source has no keys."""
         await self._store.ask(COPY, copy_pb2.CopyReq(revision=revision))
 
-    async def take_events(self, events: Sequence[kv_pb2.Event], leases: CopiedLeases) -> None:
+    async def replay_events(self, events: Sequence[kv_pb2.Event], leases: CopiedLeases) -> None:
         """Replay the events, preserving their revisions."""
         _ensure_short(each.kv for each in events)
-        events = [each for revision in by_revision(events) for each in _once_each(revision)]
+        events = [each for revision in by_revision(events) for each in _one_event_per_key(revision)]
         lengths = [len(each.kv.key) for each in events if is_delete(each)]
         is_long = len(lengths) > REQUEST_ITEMS or sum(lengths) > REQUEST_BYTES
-        with _naming_longest(each.kv for each in events):
-            if not (is_long and await repeat_by_cause(self._store, leases, events)):
+        with _reporting_largest(each.kv for each in events):
+            if not (is_long and await replay_as_one_request(self._store, leases, events)):
                 await self._store.ask(COPY, copy_pb2.CopyReq(events=events))
 
 
@@ -119,7 +119,7 @@ class EtcdTarget(CopyTarget):
         if found.count:
             raise ChangeRefused(f"the target etcd has {found.count} keys: delete them first, or use a new etcd")
 
-    async def take_keys(self, revision: int, keys: Sequence[kv_pb2.KeyValue]) -> None:  # noqa: ARG002
+    async def store_keys(self, revision: int, keys: Sequence[kv_pb2.KeyValue]) -> None:  # noqa: ARG002
         """Put the keys without leases, several transactions at a time."""
         self._leased += (each for each in keys if each.lease)
         parts = in_parts(([each] for each in keys if not each.lease), TXN_OPERATIONS)
@@ -131,21 +131,21 @@ class EtcdTarget(CopyTarget):
         for each in leased:
             await self._put([each])
 
-    async def take_events(self, events: Sequence[kv_pb2.Event], leases: CopiedLeases) -> None:  # noqa: ARG002
+    async def replay_events(self, events: Sequence[kv_pb2.Event], leases: CopiedLeases) -> None:  # noqa: ARG002
         """Replay the events. A revision that is too large for one transaction is split into several."""
         for revision in by_revision(events):
             for part in in_parts(([each] for each in revision), TXN_OPERATIONS):
                 operations = (delete_of(each.kv.key) if is_delete(each) else put_of(each.kv) for each in part)
-                with _naming_longest(each.kv for each in part):
+                with _reporting_largest(each.kv for each in part):
                     await self._store.ask(_REPEATABLE, rpc_pb2.TxnRequest(success=operations))
 
     async def _put(self, pairs: Sequence[kv_pb2.KeyValue]) -> None:
-        with _naming_longest(pairs):
+        with _reporting_largest(pairs):
             await self._store.ask(_REPEATABLE, rpc_pb2.TxnRequest(success=map(put_of, pairs)), MAX_TRANSACTIONS)
 
 
 @contextmanager
-def _naming_longest(pairs: Iterable[kv_pb2.KeyValue]) -> Iterator[None]:
+def _reporting_largest(pairs: Iterable[kv_pb2.KeyValue]) -> Iterator[None]:
     """Add the request's largest key-value pair to an `InvalidRequest` error, such as an exceeded size limit."""
     try:
         yield
@@ -162,7 +162,7 @@ def _ensure_short(pairs: Iterable[kv_pb2.KeyValue]) -> None:
             raise InvalidRequest(f"can't copy {named(each.key)}: it has {len(each.key)} bytes, above {MAX_KEY_BYTES}")
 
 
-def _once_each(revision: Iterable[kv_pb2.Event]) -> Iterable[kv_pb2.Event]:
+def _one_event_per_key(revision: Iterable[kv_pb2.Event]) -> Iterable[kv_pb2.Event]:
     """Return one event per key. etcd fails to reject some transactions that change a key twice."""
     events: dict[bytes, kv_pb2.Event] = {}
     for each in revision:

@@ -74,7 +74,7 @@ class CommitNotices:
 
     def send(self, messages: Iterable[Message], transmit: Callable[[Sequence[Message]], None]) -> None:
         """Transmit the messages and any delayed notices that are now due. Delay notices that are not urgent."""
-        transmit(self._sifted(messages))
+        transmit(self._hold_notices(messages))
         if not self._held:
             self.drop()
         elif self._due is None:
@@ -100,11 +100,11 @@ class CommitNotices:
             self._due.cancel()
             self._due = None
 
-    def _sifted(self, messages: Iterable[Message]) -> list[Message]:
+    def _hold_notices(self, messages: Iterable[Message]) -> list[Message]:
         to_send = []
         for message in messages:
             held = self._held.pop(message.receiver, None)
-            if held is not None and not _tells_as_much(message, held):
+            if held is not None and not _supersedes_notice(message, held):
                 to_send.append(held)
             if _is_notice(message):
                 self._held[message.receiver] = message
@@ -136,7 +136,7 @@ def _is_notice(message: Message) -> bool:
     return message.kind is MessageKind.APPEND and not message.entries
 
 
-def _tells_as_much(message: Message, notice: Message) -> bool:
+def _supersedes_notice(message: Message, notice: Message) -> bool:
     return (
         message.kind is MessageKind.APPEND
         and (message.term, message.index, message.log_term) == (notice.term, notice.index, notice.log_term)

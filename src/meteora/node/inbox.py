@@ -12,7 +12,7 @@ from meteora.node.cluster.promises import PromiseRecord
 from meteora.node.cluster.releases import FeatureLevel, Releases
 from meteora.node.cluster.removal import OwnRemoval
 from meteora.node.disk.disk_space import SpaceMonitor
-from meteora.node.disk.snapshot_traffic import SnapshotTaking
+from meteora.node.disk.snapshot_traffic import SnapshotReceiving
 from meteora.node.lifecycle import Lifecycle
 from meteora.node.loop import MainLoop
 from meteora.raft import Message, MessageKind, RawNode
@@ -35,7 +35,7 @@ class PeerInbox:
         removal: OwnRemoval,
         releases: Releases,
         feature_level: FeatureLevel,
-        snapshots: SnapshotTaking,
+        snapshots: SnapshotReceiving,
         divergence: DivergenceAlarm,
         space: SpaceMonitor,
         is_founder: bool,

@@ -39,7 +39,7 @@ from meteora.node.cluster.releases import FeatureLevel
 from meteora.node.commit_notices import CommitNotices
 from meteora.node.counts import NodeCounts
 from meteora.node.disk.log_write import LogWrite
-from meteora.node.disk.snapshot_traffic import SnapshotSending, SnapshotTaking
+from meteora.node.disk.snapshot_traffic import SnapshotReceiving, SnapshotSending
 from meteora.node.lease.leases import Leases
 from meteora.node.lifecycle import Lifecycle
 from meteora.node.pause_detector import PauseDetector
@@ -109,7 +109,7 @@ class MainLoop:
     backpressure: WatchBackpressure
     feature_level: FeatureLevel
     snapshot_sending: SnapshotSending
-    snapshot_taking: SnapshotTaking
+    snapshot_receiving: SnapshotReceiving
     log_write: LogWrite
     pause_detector: PauseDetector
     counts: NodeCounts
@@ -187,7 +187,7 @@ class MainLoop:
 
     def _take_in(self) -> None:
         inbox, self._inbox = self._inbox, []
-        self._make_up_missed_ticks()
+        self._replay_missed_ticks()
         is_stalled = self._applies_too_slowly
         for message in inbox:
             if self._notices.heard(message):
@@ -195,20 +195,20 @@ class MainLoop:
             if message.kind is MessageKind.PROPOSE:
                 self._forwarded.add(message, self.state_machine.level)
             elif message.kind is MessageKind.SNAPSHOT:
-                self.snapshot_taking.step(message)
+                self.snapshot_receiving.step(message)
             elif message.kind is MessageKind.HEARTBEAT and message.commit > self.raw.last_index:
                 self.promises.reject_heartbeat(message)
             elif not (is_stalled and message.kind is MessageKind.APPEND):
                 self.raw.step(message)
         self.rights.check_leadership()
-        if not self.log_write.is_under_way and not is_stalled:
+        if not self.log_write.is_in_progress and not is_stalled:
             self.leases.propose()
             if not self.backpressure.holds_writes:
                 self._propose()
         if self.reads.wants_round and self.raw.leader_id:
             self.raw.read_index(self.reads.begin_round(self._loop.time()))
 
-    def _make_up_missed_ticks(self) -> None:
+    def _replay_missed_ticks(self) -> None:
         """Replay the ticks that a paused leader missed, before its core serves a lease read.
 
         At most half an election timeout is replayed, because the responses that confirm the quorum may still be unread
@@ -329,14 +329,14 @@ class MainLoop:
         if persist.messages and (messages := self._notices.answers(persist.messages, has_watches=self.watches.has_any)):
             self._transport.send(messages)
         # The first commit of a term releases the reads that were waiting for it.
-        self._make_up_missed_ticks()
+        self._replay_missed_ticks()
         self.raw.persisted(persist)
 
     async def _install_snapshot(self, hard_state: HardState | None) -> None:
         if self._long_apply is not None:
             await asyncio.wait([self._long_apply])
         self._is_installing = True
-        state = await self.snapshot_taking.install(hard_state)
+        state = await self.snapshot_receiving.install(hard_state)
         self._is_installing = False
         self.changes.skipped(state.index)
         self.feature_level.note_applied()
@@ -382,7 +382,7 @@ class MainLoop:
             entries.append(entry)
             self._left_to_apply_bytes -= max(len(entry.data), MIN_ENTRY_BYTES)
         began_at = perf_counter()
-        results = self.state_machine.apply(entries, leaves_long=True, max_seconds=APPLYING_SECONDS)
+        results = self.state_machine.apply(entries, defer_long=True, max_seconds=APPLYING_SECONDS)
         count = self.state_machine.applied_index + 1 - entries[0].index
         if count:
             self.counts.note_apply(perf_counter() - began_at, len(results))
@@ -404,7 +404,7 @@ class MainLoop:
         for entry in entries:
             self.changes.applied(entry.index, entry.term)
         self._release(entries[-1])
-        if self.state_machine.has_work or (self.writes.has_queued and not self.log_write.is_under_way):
+        if self.state_machine.has_work or (self.writes.has_queued and not self.log_write.is_in_progress):
             self.lifecycle.wake()
 
     async def _apply_long(self, entry: Entry) -> None:

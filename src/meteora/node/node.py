@@ -16,11 +16,11 @@ from meteora.features import LEVEL_OF_USERS
 from meteora.node.cluster.changes import MembershipChanges, PendingChanges
 from meteora.node.cluster.divergence import DivergenceAlarm
 from meteora.node.cluster.leadership import Leadership, LeadershipLog
-from meteora.node.cluster.lost_majority import LostMajority, report_broken_rule
 from meteora.node.cluster.members import Members
 from meteora.node.cluster.membership import Membership
 from meteora.node.cluster.opening import Opening
 from meteora.node.cluster.promises import PromiseRecord
+from meteora.node.cluster.quorum_loss import QuorumLossWarning, log_invariant_violation
 from meteora.node.cluster.releases import FeatureLevel, Releases
 from meteora.node.cluster.removal import OwnRemoval
 from meteora.node.counts import Load, NodeCounts
@@ -28,7 +28,7 @@ from meteora.node.disk.compaction import Compaction
 from meteora.node.disk.disk_space import SpaceMonitor, SpaceUpkeep
 from meteora.node.disk.log_write import LogWrite
 from meteora.node.disk.reclaiming import Reclaiming
-from meteora.node.disk.snapshot_traffic import SnapshotSending, SnapshotTaking
+from meteora.node.disk.snapshot_traffic import SnapshotReceiving, SnapshotSending
 from meteora.node.disk.snapshots import Snapshots
 from meteora.node.inbox import PeerInbox
 from meteora.node.lease.leases import Leases
@@ -39,7 +39,7 @@ from meteora.node.requests.barriers import Barriers
 from meteora.node.requests.keyspace_changes import KeyspaceChanges
 from meteora.node.requests.raised_alarms import RaisedAlarms
 from meteora.node.requests.reads import ReadRounds
-from meteora.node.requests.rights import Rights, changes_rights
+from meteora.node.requests.rights import Rights, changes_permissions
 from meteora.node.requests.scans import Scans
 from meteora.node.requests.staleness import StaleReads
 from meteora.node.requests.turns import Turns
@@ -94,7 +94,7 @@ class Node:
         self._lifecycle = Lifecycle(self._loop, run_pass=self._run_pass, give_up=self._give_up)
         self.failed = self._lifecycle.failed
         """The future that receives the node's fatal error."""
-        self.failed.add_done_callback(partial(report_broken_rule, log))
+        self.failed.add_done_callback(partial(log_invariant_violation, log))
         members = Members.decode(state_machine.membership)
         self._raw = _new_core(settings, log, state_machine, members)
         self._build_membership(members)
@@ -175,7 +175,7 @@ class Node:
         self._snapshot_sending = SnapshotSending(
             self._raw, self._log, self._snapshots, lifecycle=lifecycle, counts=self.counts
         )
-        self._snapshot_taking = SnapshotTaking(
+        self._snapshot_receiving = SnapshotReceiving(
             settings.node_id,
             self._raw,
             self._snapshots,
@@ -207,7 +207,7 @@ class Node:
             leases=self.leases,
             feature_level=self.feature_level,
             snapshot_sending=self._snapshot_sending,
-            snapshot_taking=self._snapshot_taking,
+            snapshot_receiving=self._snapshot_receiving,
             log_write=self.log_write,
             pause_detector=pause_detector,
             counts=self.counts,
@@ -227,7 +227,7 @@ class Node:
             membership_changes=self.membership_changes,
             promises=self.promises,
             leadership=self.leadership,
-            lost_majority=LostMajority(settings, self._raw, self._log),
+            quorum_loss=QuorumLossWarning(settings, self._raw, self._log),
             leases=self.leases,
             watches=self.watches,
             feature_level=self.feature_level,
@@ -255,7 +255,7 @@ class Node:
             removal=self.removal,
             releases=self._releases,
             feature_level=self.feature_level,
-            snapshots=self._snapshot_taking,
+            snapshots=self._snapshot_receiving,
             divergence=self.divergence,
             space=self._space,
             is_founder=settings.is_founder,
@@ -302,9 +302,9 @@ class Node:
         self._lifecycle.is_over = True
         self._upkeep.stop()
         self._main_loop.give_up()
-        self._writes.give_up_all(why)
-        self._reads.give_up_all(why)
-        self._pending_changes.give_up_all(why)
+        self._writes.fail_all_pending(why)
+        self._reads.fail_all_pending(why)
+        self._pending_changes.fail_all_pending(why)
         self.watches.end()
         self._lifecycle.release_tick_waiters()
         self._snapshots.abandon()
@@ -519,5 +519,5 @@ def _new_core(settings: NodeSettings, log: RaftLog, state_machine: StateMachine,
             lease_reads=settings.lease_reads,
         ),
         random_below=settings.random_below,
-        must_settle=changes_rights,
+        must_settle=changes_permissions,
     )

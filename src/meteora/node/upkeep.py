@@ -9,9 +9,9 @@ from meteora.features import LEVEL_OF_FULL_COMPACTION
 from meteora.node.cluster.changes import MembershipChanges, PendingChanges
 from meteora.node.cluster.divergence import DivergenceAlarm
 from meteora.node.cluster.leadership import Leadership
-from meteora.node.cluster.lost_majority import LostMajority
 from meteora.node.cluster.membership import Membership
 from meteora.node.cluster.promises import PromiseRecord
+from meteora.node.cluster.quorum_loss import QuorumLossWarning
 from meteora.node.cluster.releases import FeatureLevel
 from meteora.node.disk.compaction import Compaction
 from meteora.node.disk.disk_space import SpaceMonitor, SpaceUpkeep
@@ -65,7 +65,7 @@ class Upkeep:
     membership_changes: MembershipChanges
     promises: PromiseRecord
     leadership: Leadership
-    lost_majority: LostMajority
+    quorum_loss: QuorumLossWarning
     leases: Leases
     watches: Watches
     feature_level: FeatureLevel
@@ -117,7 +117,7 @@ class Upkeep:
         self.membership.check(now)
         self.promises.check(now, self._transport.report_promises)
         self.leadership.count_silence()
-        self.lost_majority.check(now, self._transport.disconnected)
+        self.quorum_loss.check(now, self._transport.disconnected)
         self._check_log_write()
         self._check_disk_space(now)
         self.reclaiming.check(now)

@@ -39,7 +39,7 @@ class AuditFile(LogFile):
         self._is_disk_low = _is_disk_low(self._descriptor)
 
     @property
-    def has_spare_room(self) -> bool:
+    def has_spare_capacity(self) -> bool:
         """Whether a low-priority line fits: the queue is short, and the disk had free space at the last write."""
         return self._waiting_bytes < SPARE_WAITING_BYTES and not self._is_disk_low
 

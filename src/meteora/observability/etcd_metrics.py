@@ -8,7 +8,7 @@ from typing import Final
 from meteora.observability.metrics import Kind, Metric
 
 _COUNTER, _GAUGE, _HISTOGRAM = Kind.COUNTER, Kind.GAUGE, Kind.HISTOGRAM
-_OF_METHOD = ("grpc_service", "grpc_method", "grpc_type")
+_METHOD_LABELS = ("grpc_service", "grpc_method", "grpc_type")
 
 HAS_LEADER: Final = Metric("etcd_server_has_leader", _GAUGE, "1 if this node knows a leader, else 0.")
 IS_LEADER: Final = Metric("etcd_server_is_leader", _GAUGE, "1 if this node is the leader, else 0.")
@@ -71,15 +71,15 @@ CLIENT_SENT_BYTES: Final = Metric(
 CLIENT_RECEIVED_BYTES: Final = Metric(
     "etcd_network_client_grpc_received_bytes_total", _COUNTER, "Message bytes received from gRPC clients."
 )
-CALLS_STARTED: Final = Metric("grpc_server_started_total", _COUNTER, "Client RPCs started.", _OF_METHOD)
+CALLS_STARTED: Final = Metric("grpc_server_started_total", _COUNTER, "Client RPCs started.", _METHOD_LABELS)
 CALLS_HANDLED: Final = Metric(
-    "grpc_server_handled_total", _COUNTER, "Client RPCs completed.", (*_OF_METHOD, "grpc_code")
+    "grpc_server_handled_total", _COUNTER, "Client RPCs completed.", (*_METHOD_LABELS, "grpc_code")
 )
 CALL_SECONDS: Final = Metric(
     "grpc_server_handling_seconds",
     _HISTOGRAM,
     "Latency of unary RPCs, excluding waits for locks and elections. Under load, one in 16 is sampled.",
-    _OF_METHOD,
+    _METHOD_LABELS,
 )
 
 ETCD_METRICS: Final = (

@@ -14,8 +14,8 @@ _FIELDS: Final[dict[tuple[str, str | None], object]] = {
     ("rejected by peer", "removed-sender"): _REMOVED,
     ("rejected by peer", "removed-long-ago"): _REMOVED,
     ("rejected by peer", "foreign-cluster"): {"error": "cluster ID mismatch"},
-    ("this node was removed, and joins again", None): _REMOVED,
-    ("the data is damaged: the node stops", None): {"etcd": {"level": "fatal"}},
+    ("this node was removed and is rejoining", None): _REMOVED,
+    ("the data is corrupt: stopping the node", None): {"etcd": {"level": "fatal"}},
 }
 """Extra JSON fields, keyed by event name and reason."""
 

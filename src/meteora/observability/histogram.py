@@ -13,7 +13,7 @@ DISK_SECONDS: Final[Sequence[float]] = (0.0001, *_COMMON_SECONDS, 2.0, 4.0, 8.0)
 REQUEST_SECONDS: Final[Sequence[float]] = (*_COMMON_SECONDS, 2.0, 5.0, 10.0)
 """Bucket bounds for requests. The last ones bracket the default timeout."""
 
-MEASURED_OF: Final = 16
+SAMPLE_INTERVAL: Final = 16
 """Sampling interval for timing concurrent calls. Must be a power of two."""
 
 
@@ -39,8 +39,8 @@ class CallCounts:
     """One method's call counts by status, with sampled latencies.
 
     A call is timed if no other call is being timed, so every call is timed under light load. Otherwise one in
-    `MEASURED_OF` is timed, which keeps the overhead low. Timing only one call at a time would record a period in which
-    all calls are slow as a single slow call.
+    `SAMPLE_INTERVAL` is timed, which keeps the overhead low. Timing only one call at a time would record a period in
+    which all calls are slow as a single slow call.
     """
 
     __slots__ = ("failed", "measured", "ok", "received_bytes", "seconds", "seen", "sent_bytes")

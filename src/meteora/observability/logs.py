@@ -168,9 +168,9 @@ class OnceLog:
 
     def _once(self, log: Callable[..., None], event: str, key: Hashable, fields: Mapping[str, object]) -> None:
         now = self._clock()
-        told_at, repeats = self._seen.pop((event, key), (-math.inf, 0))
-        is_due = now - told_at >= self._again_after_seconds
-        self._seen[event, key] = (now, 0) if is_due else (told_at, repeats + 1)
+        reported_at, repeats = self._seen.pop((event, key), (-math.inf, 0))
+        is_due = now - reported_at >= self._again_after_seconds
+        self._seen[event, key] = (now, 0) if is_due else (reported_at, repeats + 1)
         if len(self._seen) > self._max_keys:
             del self._seen[next(iter(self._seen))]
         if is_due:

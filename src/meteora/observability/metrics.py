@@ -189,7 +189,7 @@ HTTP_HELD_BYTES: Final = _gauge(
     "Memory held for incomplete requests and unread responses.",
     "port",
 )
-HTTP_REQUESTS_UNDER_WAY: Final = _gauge("http_requests_under_way", "HTTP/2 requests in progress.", "port")
+HTTP_REQUESTS_IN_FLIGHT: Final = _gauge("http_requests_under_way", "HTTP/2 requests in progress.", "port")
 HTTP_REFUSED_CONNECTIONS: Final = _counter(
     "http_refused_connections_total", "Connections above the limit, which the node closed.", "port"
 )

@@ -57,7 +57,7 @@ class UnblockedOutput(io.RawIOBase):
         self._waiting_bytes = 0
         self._lags = False
         self._logs_loss = False
-        self._ends = False
+        self._is_closing = False
         self._unreported_lines = 0
         self.lost_lines = 0
         """The total number of lost lines."""
@@ -89,7 +89,7 @@ class UnblockedOutput(io.RawIOBase):
         with self._changed:
             # After a loss, drop all lines until the thread has caught up, so that the log has one gap and not many.
             is_full = self._unreported_lines or self._waiting_bytes + len(piece) > self._max_waiting_bytes
-            if self._ends or (self._waiting and is_full):
+            if self._is_closing or (self._waiting and is_full):
                 self._lose(piece)
             else:
                 self._waiting.append(piece)
@@ -99,7 +99,7 @@ class UnblockedOutput(io.RawIOBase):
 
     def flush(self) -> None:
         """Wait up to `FLUSH_SECONDS` for the queue to drain. Return immediately if the reader is lagging."""
-        if threading.current_thread() is self._thread or self._ends:
+        if threading.current_thread() is self._thread or self._is_closing:
             return
         with self._changed:
             if not self._lags:
@@ -110,7 +110,7 @@ class UnblockedOutput(io.RawIOBase):
         with self._changed:
             while (self._waiting or self._logs_loss) and self._changed.wait(LAST_SECONDS):
                 pass
-            self._ends = True
+            self._is_closing = True
             self._changed.notify_all()
             if self._waiting:
                 return False
@@ -144,7 +144,7 @@ class UnblockedOutput(io.RawIOBase):
 
     def _next(self) -> bytes | None:
         with self._changed:
-            self._changed.wait_for(lambda: self._waiting or self._ends)
+            self._changed.wait_for(lambda: self._waiting or self._is_closing)
             return self._waiting[0] if self._waiting else None
 
     def _write_out(self, piece: bytes) -> bytes:

@@ -11,11 +11,11 @@ from meteora.errors import DataDirectoryError
 from meteora.features import LEVEL_OF_USERS
 from meteora.storage.data_directory import DataDirectory
 from meteora.storage.directory_lock import directory_errors
-from meteora.storage.etcd_files import is_barred
+from meteora.storage.etcd_files import has_guard_file
 from meteora.storage.identity import read_identity
 from meteora.storage.layout import NESTED, has_member_files
 from meteora.storage.layout_migration import flatten_store
-from meteora.storage.legacy.log_migration import has_log, move_log_back
+from meteora.storage.legacy.log_migration import downgrade_log, has_log
 
 
 def downgrade(root: Path) -> bool:
@@ -25,13 +25,13 @@ def downgrade(root: Path) -> bool:
     is corrupt.
     """
     with directory_errors(root):
-        is_etcds = has_member_files(root) and (is_barred(root) or (root / NESTED).exists())
+        is_etcds = has_member_files(root) and (has_guard_file(root) or (root / NESTED).exists())
     if is_etcds:
         flatten_store(root)
     identity = read_identity(root)
     if identity is not None and has_log(root / "raft") and identity.level <= LEVEL_OF_USERS:
         with closing(DataDirectory.open(root, identity.node_id)) as directory:
-            move_log_back(directory)
+            downgrade_log(directory)
         return True
     if is_etcds:
         return False

@@ -29,16 +29,16 @@ def export_backup(
     revision: int = 0,
     on_leased: Callable[[int], object] | None = None,
     *,
-    is_of_etcd: bool = False,
+    is_from_etcd: bool = False,
 ) -> Generator[tuple[bytes, bytes], None, None]:
     """Yield the key-value pairs under `prefix` at `revision`, or at the latest revision if it is 0. Blocks.
 
-    Keys with a lease are skipped. If there are any, `on_leased` receives their count at the end. Set `is_of_etcd` if
+    Keys with a lease are skipped. If there are any, `on_leased` receives their count at the end. Set `is_from_etcd` if
     the file is an etcd snapshot.
 
     Raises `BackupDamaged` before yielding any key. Also raises `HistoryGone`, `InvalidRequest` or `DiskFailure`.
     """
-    values_in, leased = values_in_snapshot if is_of_etcd else _values_in_backup, LeasedKeys()
+    values_in, leased = values_in_snapshot if is_from_etcd else _values_in_backup, LeasedKeys()
     with scratch_directory() as folder:
         yield from values_in(file, folder, prefix, revision, leased)
     if leased.count and on_leased is not None:

@@ -57,7 +57,7 @@ class Prospect(NamedTuple):
     """A description of how the state diverged from its peers; empty if no divergence was detected."""
     given_up: dict[int, Member]
     """The other members, which recovery removes."""
-    was_begun: bool
+    is_resumed: bool
     """Whether this run resumes an interrupted recovery."""
     is_unconfirmed: bool
     """Whether the state may belong to another cluster: only the peers can rule that out, and they have not."""

@@ -47,12 +47,12 @@ from meteora.state.snapshots import build_state
 from meteora.state.users import META_KEY, SECRET_BYTES, enables_users, with_secret
 from meteora.storage.data_directory import DataDirectory
 from meteora.storage.directory_checks import refuse_etcd
-from meteora.storage.directory_lock import LOCK, DirectoryLock, directory_errors, held_anew, unusable
+from meteora.storage.directory_lock import LOCK, DirectoryLock, directory_errors, lock_new_directory, unusable
 from meteora.storage.disk_errors import disk_errors
 from meteora.storage.disk_thread import DiskThread
 from meteora.storage.etcd_files import MEMBER, take_over
 from meteora.storage.layout import NESTED, PROMISES, UNFINISHED_RESTORE, contents, give_to_owner
-from meteora.storage.modes import close_to_others
+from meteora.storage.modes import restrict_permissions
 from meteora.storage.owners import give_to_owner_of
 from meteora.storage.promises_file import create_promises
 from meteora.storage.raft_log import RaftLog
@@ -60,11 +60,11 @@ from meteora.storage.rocks import without_advice
 from meteora.storage.snapshot_files import Manifest, TablesWriter, make_empty, remove
 from meteora.storage.throttle import Unthrottled
 
-Tell = Callable[[int], object]
+ReportProgress = Callable[[int], object]
 """A progress callback, called periodically with the number of bytes read."""
 
 
-_NOTICED: Final = (APPLIED_KEY, MEMBERSHIP_KEY, LEVEL_KEY, META_KEY)
+_METADATA_KEYS: Final = (APPLIED_KEY, MEMBERSHIP_KEY, LEVEL_KEY, META_KEY)
 """Keys of the backup's metadata records, which are validated after the whole backup is read and before use."""
 
 _TABLES: Final = "tables"
@@ -82,10 +82,10 @@ class Read(NamedTuple):
     """The revision at which the restored cluster begins; 0 if the backup was only verified."""
 
 
-def verify_backup(file: BinaryIO, tell: Tell) -> Read:
+def verify_backup(file: BinaryIO, on_progress: ReportProgress) -> Read:
     """Read and verify a whole backup. Blocks. Raises `BackupDamaged` if it is incomplete or corrupt."""
     reader = BackupReader(file)
-    noticed = {key: value for key, value in _followed(reader, tell) if key in _NOTICED}
+    noticed = {key: value for key, value in _with_progress(reader, on_progress) if key in _METADATA_KEYS}
     return _read(reader, noticed)
 
 
@@ -96,7 +96,7 @@ def restore_backup(
     node_id: int,
     kv_address: str,
     raft_address: str,
-    tell: Tell,
+    on_progress: ReportProgress,
     bump_revision: int | None = None,
 ) -> Read:
     """Restore the backup in `file` durably into the data directory `root`. Blocks.
@@ -106,7 +106,7 @@ def restore_backup(
     """
     with _staging_directory(root) as work:
         reader = BackupReader(file)
-        tables = _write_tables(work, _followed(reader, tell))
+        tables = _write_tables(work, _with_progress(reader, on_progress))
         read = _read(reader, tables.noticed)
         position, bump = (read.summary.index, read.summary.term), _bump(read.header, bump_revision)
         _make_state(work, tables, *position)
@@ -123,14 +123,14 @@ def restore_etcd_snapshot(
     node_id: int,
     kv_address: str,
     raft_address: str,
-    tell: Tell,
+    on_progress: ReportProgress,
     bump_revision: int | None = None,
     checks_hash: bool = True,
 ) -> tuple[Contents, int]:
     """Restore an etcd snapshot, like `restore_backup`. Return its summary and the first revision."""
     with _staging_directory(root) as work:
         with seekable(file, work) as source:
-            conversion = Conversion(Bolt(source), tell, checks_hash=checks_hash)
+            conversion = Conversion(Bolt(source), on_progress, checks_hash=checks_hash)
             with closing(conversion.records(work / "scratch")) as records:
                 tables = _write_tables(work, records)
         _make_state(work, tables, *conversion.position)
@@ -140,7 +140,9 @@ def restore_etcd_snapshot(
     return conversion.contents, revision
 
 
-def convert_etcd(file: BinaryIO, root: Path, node_id: int, members: Mapping[int, Member], tell: Tell) -> Contents:
+def convert_etcd(
+    file: BinaryIO, root: Path, node_id: int, members: Mapping[int, Member], on_progress: ReportProgress
+) -> Contents:
     """Convert etcd's database to a durable state and log, in a data directory that has neither. Blocks.
 
     The revision is not bumped. Raises `BackupDamaged`, `DiskFull` or `DiskFailure`.
@@ -148,7 +150,7 @@ def convert_etcd(file: BinaryIO, root: Path, node_id: int, members: Mapping[int,
     work = root / UNFINISHED_RESTORE
     make_empty(work)
     with disk_errors(root):
-        conversion = Conversion(Bolt(file), tell, checks_hash=False)
+        conversion = Conversion(Bolt(file), on_progress, checks_hash=False)
         with closing(conversion.records(work / "scratch")) as records:
             _make_state(work, _write_tables(work, records), INDEX, TERM)
         with _new_log(work, INDEX, TERM) as (log, state_machine):
@@ -218,7 +220,7 @@ def _new_store(name: Path) -> Iterator[Path]:
         raise unusable(name, error) from error
     if missing:
         give_to_owner_of(missing[-1].parent, missing[-1:])
-    with held_anew(name, _ensure_empty) as lock:
+    with lock_new_directory(name, _ensure_empty) as lock:
         root, work = lock.path, lock.path / UNFINISHED_RESTORE
         try:
             make_empty(work)
@@ -226,12 +228,12 @@ def _new_store(name: Path) -> Iterator[Path]:
                 yield work
                 lock.ensure_in_place()
                 create_promises(root)
-                close_to_others(root)
+                restrict_permissions(root)
                 give_to_owner(root)
                 for path in (work / "raft", *work.glob("kv-*"), work / "identity"):
                     move(path, root / path.name)
         except BaseException:
-            _make_as_it_was(lock, existed=not missing)
+            _clean_up_failed_restore(lock, existed=not missing)
             raise
         remove(work)
         with disk_errors(root):
@@ -248,7 +250,7 @@ def _ensure_empty(root: Path) -> None:
         )
 
 
-def _make_as_it_was(lock: DirectoryLock, *, existed: bool) -> None:
+def _clean_up_failed_restore(lock: DirectoryLock, *, existed: bool) -> None:
     """Empty the directory after a failed restore, and remove it if the restore created it."""
     root = lock.path
     if lock.is_lost():
@@ -292,8 +294,8 @@ def _origin(header: Header | None) -> int:
 
 def _write_tables(work: Path, records: Iterable[tuple[bytes, bytes]]) -> TablesWriter:
     make_empty(work / _TABLES)
-    writer = TablesWriter(work / _TABLES, Unthrottled(), new_table, _NOTICED)
-    writer.write(_renewed(records))
+    writer = TablesWriter(work / _TABLES, Unthrottled(), new_table, _METADATA_KEYS)
+    writer.write(_with_new_secret(records))
     return writer
 
 
@@ -337,14 +339,14 @@ def _new_log(work: Path, index: int, term: int) -> Iterator[tuple[RaftLog, State
         yield log, state_machine
 
 
-def _followed(reader: BackupReader, tell: Tell) -> Iterator[tuple[bytes, bytes]]:
+def _with_progress(reader: BackupReader, on_progress: ReportProgress) -> Iterator[tuple[bytes, bytes]]:
     for count, pair in enumerate(reader.records()):
         yield pair
         if count % 1000 == 0:
-            tell(reader.position_bytes)
+            on_progress(reader.position_bytes)
 
 
-def _renewed(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+def _with_new_secret(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
     """Yield the records with a fresh member secret for the new cluster, because backups omit the secret."""
     for key, value in pairs:
         if key != META_KEY:

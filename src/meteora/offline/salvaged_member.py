@@ -22,17 +22,17 @@ from meteora.offline.stopped_member import (
 )
 from meteora.state.check import check_state
 from meteora.storage.data_directory import is_catching_up
-from meteora.storage.directory_lock import LOCK, directory_errors, held_still, store_of
+from meteora.storage.directory_lock import LOCK, directory_errors, lock_read_only, store_of
 from meteora.storage.identity import Identity
 from meteora.storage.layout import NESTED, databases
 from meteora.storage.raft_log_check import check_raft_log
 from meteora.storage.rocks import is_database
-from meteora.storage.salvage import Tell
+from meteora.storage.salvage import ReportProblem
 from meteora.storage.salvaged_log import SalvagedLog, named_states, salvage_log
 
 
 @contextmanager
-def salvaged_member(name: Path, warn: Tell) -> Iterator[StoppedMember]:
+def salvaged_member(name: Path, warn: ReportProblem) -> Iterator[StoppedMember]:
     """Yield the member in `name`, which may be a set-aside state. Raises the same errors as `stopped_member`."""
     refuse_member_folder(name)
     with ExitStack() as parts:
@@ -43,13 +43,13 @@ def salvaged_member(name: Path, warn: Tell) -> Iterator[StoppedMember]:
             else:
                 store = store_of(name)
                 if (store / LOCK).exists() or not (store / "identity").exists():  # A copy may lack its lock.
-                    store = parts.enter_context(held_still(name)).path
+                    store = parts.enter_context(lock_read_only(name)).path
                 root = last_aside(store) or store
             member = _read(name, root, lambda line: warn(with_names(line)))
         yield member
 
 
-def _read(name: Path, root: Path, warn: Tell) -> StoppedMember:
+def _read(name: Path, root: Path, warn: ReportProblem) -> StoppedMember:
     identity, state_path = member_identity(root), _state_path(root)
     state = check_state(state_path, refuse_state)
     assert state.position is not None

@@ -18,7 +18,7 @@ from meteora.node.disk.recovery import apply_entries, members_after
 from meteora.state.installation import current_state_path
 from meteora.state.machine import StateMachine
 from meteora.state.records import APPLIED_KEY, MEMBERSHIP_KEY, decode_position
-from meteora.storage.directory_lock import LOCK, directory_errors, held_still, store_of
+from meteora.storage.directory_lock import LOCK, directory_errors, lock_read_only, store_of
 from meteora.storage.identity import Identity, read_identity
 from meteora.storage.layout import STAMP
 from meteora.storage.legacy.log_migration import has_log
@@ -47,7 +47,7 @@ class StoppedMember(NamedTuple):
         return self.log.last_term, self.log.last_index
 
     @property
-    def knows_itself(self) -> bool:
+    def has_own_admission(self) -> bool:
         """Whether the data includes the entry that added this node. A new node receives the log from the start."""
         if self.members.has_instance(self.identity.node_id, self.identity.instance_id):
             return True
@@ -80,7 +80,7 @@ def stopped_member(name: Path) -> Iterator[StoppedMember]:
     """Lock the directory `name` and yield its member. Raises `DataDirectoryError` or `StorageError`."""
     refuse_aside(name)
     refuse_member_folder(name)
-    with held_still(name) as lock:
+    with lock_read_only(name) as lock:
         root = lock.path
         identity = member_identity(root)
         _refuse_outdated(root, identity)

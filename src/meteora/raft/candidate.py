@@ -21,7 +21,7 @@ class Candidate:
     def __repr__(self) -> str:
         return "pre-candidate" if self.is_pre_vote else "candidate"
 
-    def ask_voters(self, context: bytes) -> None:
+    def request_votes(self, context: bytes) -> None:
         """Request votes from all voters. This node's own vote counts only once it is durable."""
         raft = self._raft
         if self.is_pre_vote:

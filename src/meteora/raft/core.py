@@ -30,16 +30,16 @@ from meteora.raft.snapshot import Snapshot
 NOBODY: Final = 0
 """The id that means "no node"."""
 
-SPEAK_FOR_THE_DISK: Final = frozenset(
+SENT_AFTER_PERSIST: Final = frozenset(
     {MessageKind.APPEND_RESPONSE, MessageKind.VOTE, MessageKind.VOTE_RESPONSE, MessageKind.PRE_VOTE_RESPONSE}
 )
 """Message kinds that are sent only after pending state is durable. Vote requests are included because a candidate can
 win without its own vote. If it crashed before persisting the term, it could win that term again with a different log.
 """
 
-OF_A_LEADER: Final = frozenset({MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT})
+LEADER_MESSAGE_KINDS: Final = frozenset({MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT})
 
-ABOUT_VOTES: Final = frozenset(
+VOTE_MESSAGE_KINDS: Final = frozenset(
     {MessageKind.VOTE, MessageKind.VOTE_RESPONSE, MessageKind.PRE_VOTE, MessageKind.PRE_VOTE_RESPONSE}
 )
 
@@ -108,7 +108,7 @@ class Raft:
         self.read_states: list[ReadState] = []
         self.fetches: list[Fetch] = []
         self.snapshots_wanted: list[int] = []
-        self.is_stranger = False
+        self.is_non_member = False
         """Whether this node's id is missing from the configuration or belongs to another instance. If so, the node
         neither votes nor campaigns, because its disk lacks the earlier instance's votes and acknowledged entries.
         """
@@ -135,7 +135,7 @@ class Raft:
     @property
     def is_promotable(self) -> bool:
         """Whether this node may campaign. Learners and non-members may not."""
-        return self.node_id in self.configuration.all_voters and not self.is_stranger
+        return self.node_id in self.configuration.all_voters and not self.is_non_member
 
     # Time
 
@@ -171,20 +171,20 @@ class Raft:
         A message that depends on durable state is held until that state is persisted. It may be addressed to this node.
         """
         term = self.term if term is None else term
-        box = self.after_persist if kind in SPEAK_FOR_THE_DISK else self.messages
+        box = self.after_persist if kind in SENT_AFTER_PERSIST else self.messages
         fields = kind, self.node_id, receiver, term, index, log_term, commit, entries, reject, hint, context, None
         box.append(_new(Message, fields))
 
     def step(self, message: Message) -> None:
         """Process a message: first by its term (paper 5.1), then by this node's role."""
-        if message.kind in ABOUT_VOTES:
+        if message.kind in VOTE_MESSAGE_KINDS:
             self._learn_commit(message)
-        if message.term > self.term and not self._take_in_higher_term(message):
+        if message.term > self.term and not self._handle_higher_term(message):
             return
         if 0 < message.term < self.term:
-            self._answer_lower_term(message)
+            self._handle_lower_term(message)
         elif message.kind in (MessageKind.VOTE, MessageKind.PRE_VOTE):
-            if not self.is_stranger and (not self.is_bound_by_leader_lease or message.context == TRANSFER):
+            if not self.is_non_member and (not self.is_bound_by_leader_lease or message.context == TRANSFER):
                 self._handle_vote_request(message)
         else:
             self.role.step(message)
@@ -203,16 +203,16 @@ class Raft:
             self.become_follower(message.term - 1, NOBODY)
         self.log.commit_to(message.commit)
 
-    def _take_in_higher_term(self, message: Message) -> bool:
+    def _handle_higher_term(self, message: Message) -> bool:
         """Adopt the higher term of a message where it applies. Return False to ignore the message."""
         kind = message.kind
-        if kind in (MessageKind.VOTE, MessageKind.PRE_VOTE) and self._hears_a_leader and message.context != TRANSFER:
+        if kind in (MessageKind.VOTE, MessageKind.PRE_VOTE) and self._has_active_leader and message.context != TRANSFER:
             # Leader stickiness (thesis 4.2.3): a partitioned node must not depose a leader that others can reach.
             return False
         if kind is MessageKind.PRE_VOTE or (kind is MessageKind.PRE_VOTE_RESPONSE and not message.reject):
             # These carry a prospective term, which the pre-candidate has not entered yet.
             return True
-        self.become_follower(message.term, message.sender if kind in OF_A_LEADER else NOBODY)
+        self.become_follower(message.term, message.sender if kind in LEADER_MESSAGE_KINDS else NOBODY)
         return True
 
     @property
@@ -221,12 +221,12 @@ class Raft:
         return self.settings.lease_reads and self.silence_ticks < self.settings.election_ticks
 
     @property
-    def _hears_a_leader(self) -> bool:
+    def _has_active_leader(self) -> bool:
         if self.is_bound_by_leader_lease:
             return True
         return self.leader_id != NOBODY and self.election_elapsed_ticks < self.settings.election_ticks
 
-    def _answer_lower_term(self, message: Message) -> None:
+    def _handle_lower_term(self, message: Message) -> None:
         if message.kind in (MessageKind.APPEND, MessageKind.HEARTBEAT):
             # With pre-vote and stickiness, this node's campaigns may never reveal the higher term to a stale leader.
             # This response makes that leader step down (thesis 9.6, and etcd's "free stuck candidate").
@@ -295,7 +295,7 @@ class Raft:
         """Start an election, with a pre-vote if `pre_vote`. Do nothing if this node is leader or may not campaign."""
         if isinstance(self.role, Leader) or not self.is_promotable or self.has_unapplied_conf_change():
             return
-        self.become_candidate(is_pre_vote=pre_vote).ask_voters(context)
+        self.become_candidate(is_pre_vote=pre_vote).request_votes(context)
 
     def has_unapplied_conf_change(self) -> bool:
         """Return whether a committed membership change may be unapplied, which prevents campaigning."""

@@ -15,7 +15,7 @@ class Follower:
 
     def __init__(self, raft: "Raft") -> None:
         self._raft = raft
-        self._told_to_campaign_ticks = 0
+        self._timeout_now_ticks = 0
         """Ticks for which the leader's request to campaign remains valid."""
 
     def __repr__(self) -> str:
@@ -24,7 +24,7 @@ class Follower:
     def tick(self) -> None:
         """Forget a leader that was silent for an election timeout, and campaign."""
         raft = self._raft
-        self._told_to_campaign_ticks = max(0, self._told_to_campaign_ticks - 1)
+        self._timeout_now_ticks = max(0, self._timeout_now_ticks - 1)
         if raft.election_elapsed_ticks < raft.election_timeout_ticks:
             return
         # Even a node that may not campaign must neither report a silent leader, nor reject candidates because of it.
@@ -36,8 +36,8 @@ class Follower:
     def applied(self) -> None:
         """Campaign if the leader has requested it and no committed membership change is unapplied."""
         raft = self._raft
-        if self._told_to_campaign_ticks and not raft.has_unapplied_conf_change():
-            self._told_to_campaign_ticks = 0
+        if self._timeout_now_ticks and not raft.has_unapplied_conf_change():
+            self._timeout_now_ticks = 0
             # The leader knows that this node is up to date, so it needs no pre-vote, and the other nodes vote at once.
             raft.campaign(pre_vote=False, context=TRANSFER)
 
@@ -60,13 +60,13 @@ class Follower:
                 self.follow(message.sender)
                 handle_snapshot(self._raft, message)
             case MessageKind.TIMEOUT_NOW:
-                self._told_to_campaign_ticks = self._raft.settings.election_ticks
+                self._timeout_now_ticks = self._raft.settings.election_ticks
                 self.applied()
             case MessageKind.PROPOSE | MessageKind.TRANSFER_LEADER:
                 self._forward(message)
             case MessageKind.READ_INDEX:
                 # A node that is not yet a member doesn't know in which terms an earlier instance with its id voted.
-                self._forward(message._replace(log_term=0 if self._raft.is_stranger else self._raft.term))
+                self._forward(message._replace(log_term=0 if self._raft.is_non_member else self._raft.term))
             case MessageKind.READ_INDEX_RESPONSE:
                 self._raft.read_states.append(ReadState(message.context, message.index))
             case _:
@@ -98,7 +98,7 @@ class Follower:
 def handle_append(raft: "Raft", message: Message) -> None:
     """Append the leader's entries, or reject them with a hint about where the logs diverge (paper 5.3)."""
     if message.index < raft.log.committed:
-        _answer_with_commit(raft, message.sender)
+        _acknowledge_commit(raft, message.sender)
         return
     last_match = raft.log.append_after(message.index, message.log_term, message.entries)
     if last_match is not None:
@@ -137,10 +137,10 @@ def handle_snapshot(raft: "Raft", message: Message) -> None:
     elif snapshot.index > raft.log.committed:
         raft.log.restore(snapshot)
     # Respond to the current leader, if known, so that it doesn't send another snapshot.
-    _answer_with_commit(raft, raft.leader_id or message.sender)
+    _acknowledge_commit(raft, raft.leader_id or message.sender)
 
 
-def _answer_with_commit(raft: "Raft", leader_id: int) -> None:
+def _acknowledge_commit(raft: "Raft", leader_id: int) -> None:
     """Acknowledge the last committed entry, including its term so that the leader can verify the match."""
     committed = raft.log.committed
     raft.send(MessageKind.APPEND_RESPONSE, leader_id, index=committed, log_term=raft.log.term(committed))

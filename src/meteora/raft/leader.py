@@ -23,7 +23,7 @@ from meteora.raft.replication import Replication
 if TYPE_CHECKING:
     from meteora.raft.core import Raft
 
-ANSWER_TICKS: Final = 3
+RESPONSE_TICKS: Final = 3
 """Ticks that a heartbeat response may take before the peer no longer counts as responsive."""
 
 
@@ -83,7 +83,7 @@ class Leader:
         if self._heartbeat_elapsed_ticks >= raft.settings.heartbeat_ticks:
             self._heartbeat_elapsed_ticks = 0
             self.broadcast_heartbeat(self._lease.context if raft.settings.lease_reads else b"")
-            self._ask_voters()
+            self._send_read_heartbeats()
 
     def applied(self) -> None:
         """Propose leaving a joint configuration, if the applied entries now allow it."""
@@ -111,7 +111,7 @@ class Leader:
     def _note_answer(self, progress: Progress) -> None:
         progress.answers += 1
         progress.recent_active = True
-        progress.responsive_ticks = self._raft.settings.heartbeat_ticks + ANSWER_TICKS
+        progress.responsive_ticks = self._raft.settings.heartbeat_ticks + RESPONSE_TICKS
 
     # Messages
 
@@ -213,7 +213,7 @@ class Leader:
             progress.state is ProgressState.PROBE and progress.match == message.index
         ):
             return
-        self.replication.go_on(progress)
+        self.replication.proceed(progress)
         # The commit index can advance only if this peer's match index exceeds it.
         if progress.match > self._raft.log.committed and self._commit():
             self.replication.broadcast_append()
@@ -223,7 +223,7 @@ class Leader:
             while self.replication.send_append(message.sender, even_if_empty=False):
                 pass
         if message.sender == self.transferee and progress.match == self._raft.log.last_index:
-            self._tell_to_campaign(message.sender)
+            self._send_timeout_now(message.sender)
 
     def _step_down_for_missing_commit(self, peer: int, index: int, term: int) -> None:
         """Step down because a peer has committed entries that this log lacks. Raise if that proves divergence.
@@ -285,13 +285,13 @@ class Leader:
         self._reads.add(request, raft.log.committed)
         self._reads.acknowledge(self._reads.context, raft.node_id)
         self._release_reads()
-        self._ask_voters()
+        self._send_read_heartbeats()
 
     def _is_confirmed_by_sender(self, request: ReadRequest) -> bool:
         raft = self._raft
         return request.term == raft.term and raft.configuration.has_majority({raft.node_id, request.sender})
 
-    def _ask_voters(self) -> None:
+    def _send_read_heartbeats(self) -> None:
         """Send the newest round's heartbeats if reads are pending. Learners can't confirm reads, so skip them."""
         if len(self._reads):
             self._send_heartbeats(self._raft.configuration.all_voters, self._reads.context)
@@ -331,11 +331,11 @@ class Leader:
         self.transferee = node_id
         self._transfer_elapsed_ticks = 0
         if self.progress[node_id].match == raft.log.last_index:
-            self._tell_to_campaign(node_id)
+            self._send_timeout_now(node_id)
         else:
             self.replication.send_append(node_id)
 
-    def _tell_to_campaign(self, node_id: int) -> None:
+    def _send_timeout_now(self, node_id: int) -> None:
         # The message may arrive at any time in this term, and leader stickiness does not stop that campaign.
         self._lease.void()
         self._raft.send(MessageKind.TIMEOUT_NOW, node_id)
@@ -348,7 +348,7 @@ class Leader:
             del self.progress[gone]
         if raft.node_id not in configuration.all_voters:
             # This node is no longer a voter, so have a successor campaign immediately (thesis 4.2.2).
-            self._tell_to_campaign(self._successor())
+            self._send_timeout_now(self._successor())
             raft.become_follower(raft.term, 0)
             return
         newcomers = configuration.members.difference(self.progress)
@@ -365,7 +365,7 @@ class Leader:
                 self.replication.send_append(peer, even_if_empty=peer in newcomers)
         self._release_reads()
         # The new voters must confirm the reads that are still pending.
-        self._ask_voters()
+        self._send_read_heartbeats()
 
     def _successor(self) -> int:
         """Return the voter most likely to win: prefer responsive, then recently active, then highest match index."""

@@ -291,9 +291,9 @@ class RawNode:
         self._raft.switch_to(configuration)
         return configuration
 
-    def set_stranger(self, *, is_stranger: bool) -> None:
+    def set_non_member(self, *, is_non_member: bool) -> None:
         """Set whether this instance is missing from the configuration. If so, it neither votes nor campaigns."""
-        self._raft.is_stranger = is_stranger
+        self._raft.is_non_member = is_non_member
 
     def applied(self, index: int) -> None:
         """Report that all entries up to `index` are applied."""

@@ -96,7 +96,7 @@ class Replication:
         else:
             self.send_append(fetch.peer, even_if_empty=False)
 
-    def go_on(self, progress: Progress) -> None:
+    def proceed(self, progress: Progress) -> None:
         """Update a peer's replication state after an acknowledgement."""
         match progress.state:
             case ProgressState.REPLICATE:

@@ -28,7 +28,7 @@ from meteora.server.background import BackgroundTasks, cancel
 from meteora.server.directory_watch import check_directory, watch_directory
 from meteora.server.exposure import warn_of_open_ports
 from meteora.server.greeting import greet
-from meteora.server.leader_line import LeaderLine
+from meteora.server.leader_connection import LeaderConnection
 from meteora.server.local_member import LocalMember
 from meteora.server.membership.joining import report_ready, statement
 from meteora.server.membership.records import member_of
@@ -42,7 +42,7 @@ from meteora.server.start.steps import Start
 from meteora.server.tls import NodeTls, open_tls
 from meteora.server.web.etcd_metrics import EtcdMetrics
 from meteora.server.web.metrics import NodeMetrics
-from meteora.server.web.site import serve_web, site_of_swap
+from meteora.server.web.site import migration_site, serve_web
 from meteora.storage.identity import Identity as StoredIdentity
 from meteora.transport.dialler import Dialler
 from meteora.transport.interface import Identity, Inbox
@@ -54,7 +54,7 @@ ADMISSION_SECONDS = 1.0
 GRACE_SECONDS = 1.0
 """Seconds that in-flight requests have to finish at shutdown before they are aborted."""
 
-LAST_ANSWERS_SECONDS = 0.5
+ABORT_RESPONSE_SECONDS = 0.5
 """Additional seconds for sending error responses to the aborted requests."""
 
 STANDARD_ERROR = 2
@@ -135,17 +135,17 @@ class Server:
             parts.callback(asyncio.get_running_loop().call_later(ADMISSION_SECONDS, self._on_started).cancel)
         config = replace(self._config, bound_client_port=ports.client_port)
         member = self.member = LocalMember(config, start, self._host(), parts, self._tasks)
-        is_swapping = start.swap.is_due or start.swap.is_under_way
-        async with ports.only_probes(site_of_swap()) if is_swapping else nullcontext():
-            await self._take_part(member)
+        is_swapping = start.swap.is_due or start.swap.is_in_progress
+        async with ports.only_probes(migration_site()) if is_swapping else nullcontext():
+            await self._start_member(member)
         await ports.kv.start()
-        parts.push_async_callback(self._stop_answering)
+        parts.push_async_callback(self._stop_kv_server)
         if ports.metrics is not None:
             await ports.metrics.start()
             parts.push_async_callback(ports.metrics.stop, 0.0)
         self._announce()
 
-    async def _take_part(self, member: LocalMember) -> None:
+    async def _start_member(self, member: LocalMember) -> None:
         await member.open()
         if self._audit_log is not None:
             self._audit_log.node_id = member.config.node_id
@@ -180,7 +180,7 @@ class Server:
             dialler=self._dialler,
             reception=self.ports.reception,
             new_transport=self._new_transport,
-            has_proven_peers=checks_peers,
+            has_authenticated_peers=checks_peers,
         )
 
     def _new_transport(self, identity: Identity, inbox: Inbox, own_address: Callable[[], str]) -> GrpcTransport:
@@ -193,7 +193,7 @@ class Server:
         node.limit_sharing(lambda: config.max_buffered_bytes // 4 - ports.kv.pressure.held_bytes)
         passwords = Passwords(config.bcrypt_cost)
         parts.push_async_callback(passwords.close)
-        lease_line, turn_line = (LeaderLine(self._dialler, lambda: gate.member_authorization) for _ in range(2))
+        lease_line, turn_line = (LeaderConnection(self._dialler, lambda: gate.member_authorization) for _ in range(2))
         parts.push_async_callback(lease_line.close)
         parts.push_async_callback(turn_line.close)
         administration = Administration(
@@ -287,7 +287,7 @@ class Server:
         # Drain first, so that clients switch to other nodes during the leadership transfer.
         self.ports.kv.drain()
         try:
-            removal = await self.member.step_back()
+            removal = await self.member.prepare_shutdown()
         finally:
             await self._close()
         failure, starts_again = self.member.failure, removal is Removal.WHILE_DOWN
@@ -312,7 +312,7 @@ class Server:
         if self._moved is not None:
             raise self._moved from None
 
-    async def _stop_answering(self) -> None:
+    async def _stop_kv_server(self) -> None:
         """Stop accepting requests, and fail the in-flight ones that outlast the grace period.
 
         The KV server stops before the Raft server and the storage, because in-flight requests need both.
@@ -320,7 +320,7 @@ class Server:
         # Watch and keepalive streams stay open unless they are closed explicitly.
         self.node.watches.end()
         self._services.leases.end_streams()
-        stopping = asyncio.create_task(self.ports.kv.stop(GRACE_SECONDS + LAST_ANSWERS_SECONDS))
+        stopping = asyncio.create_task(self.ports.kv.stop(GRACE_SECONDS + ABORT_RESPONSE_SECONDS))
         await asyncio.wait([stopping], timeout=GRACE_SECONDS)
         if self._stopping_term not in (None, self.node.term) and self.member.failure is None:
             # A leader that is also shutting down may have transferred leadership to this node.

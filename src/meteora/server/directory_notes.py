@@ -24,7 +24,7 @@ NOTE_PROMISES_SECONDS: Final = 1.0
 _log = get_logger("server")
 
 
-async def keep_level_noted(node: Node, disk: NodeDisk) -> None:
+async def persist_feature_level(node: Node, disk: NodeDisk) -> None:
     """Persist each feature level that the cluster reaches, until cancelled. Raises `DataDirectoryError`."""
     directory = disk.directory
     while True:
@@ -35,7 +35,7 @@ async def keep_level_noted(node: Node, disk: NodeDisk) -> None:
         await node.feature_level.raised.wait()
 
 
-class PromiseNotes:
+class PromiseStore:
     """The persisted promises (acknowledged term and indexes) of a node's peers, by instance id."""
 
     def __init__(self, disk: NodeDisk) -> None:
@@ -49,7 +49,7 @@ class PromiseNotes:
             await asyncio.sleep(NOTE_PROMISES_SECONDS)
             await self._note(node)
 
-    async def note_last(self, node: Node) -> None:
+    async def persist_at_shutdown(self, node: Node) -> None:
         """Persist the promises at shutdown. Log a warning if the write fails."""
         try:
             await self._note(node)

@@ -17,7 +17,7 @@ from meteora.fairness import Client, FairQueue, Holdings
 from meteora.node.lease.leases import UNDECIDED
 from meteora.node.node import Node
 from meteora.pb import peer_pb2
-from meteora.server.leader_line import while_it_leads
+from meteora.server.leader_connection import cancel_on_leader_change
 
 MAX_WAITING: Final = 200_000
 """Limit on pending requests: twice the number of leases that a cluster is expected to have."""
@@ -224,7 +224,7 @@ class LeaseRequests:
         leader = node.peer_addresses.get(node.leader_id)
         if leader is None:
             raise NotApplied(node.leadership.why_unanswered())
-        return await while_it_leads(node, self._ask(leader, request, ATTEMPT_SECONDS))
+        return await cancel_on_leader_change(node, self._ask(leader, request, ATTEMPT_SECONDS))
 
     def _try_again(self, asked: Sequence[_Waiting], error: RequestError) -> None:
         """Retry requests after a delay. Fail them with `error` if their deadline comes first, or after `close`."""

@@ -5,7 +5,7 @@ The server (`meteora.server.assembly`) and the simulation both call these steps,
 1. `open` joins or bootstraps a cluster if necessary, and opens the storage. The Raft port must be closed.
 2. `begin` starts the node. The caller then opens the Raft port.
 3. `wait_until_it_may_serve`. The caller then opens the KV port.
-4. `step_back` leaves the cluster or transfers leadership. The caller then closes the components.
+4. `prepare_shutdown` leaves the cluster or transfers leadership. The caller then closes the components.
 """
 
 import asyncio
@@ -24,11 +24,11 @@ from meteora.pb import peer_pb2
 from meteora.retention import parse_retention
 from meteora.server.background import BackgroundTasks
 from meteora.server.background_errors import monitor_background_errors
-from meteora.server.directory_notes import PromiseNotes, keep_level_noted, note_failure, note_removal
+from meteora.server.directory_notes import PromiseStore, note_failure, note_removal, persist_feature_level
 from meteora.server.membership.cluster import Cluster
-from meteora.server.membership.finding import PeerSearch, asking_by
+from meteora.server.membership.finding import PeerSearch, meet_client
 from meteora.server.membership.founding import bootstrap_of
-from meteora.server.membership.joining import join_request, own_address, wait_for_own_record, warn_of_vote
+from meteora.server.membership.joining import join_request, own_address, wait_for_own_record, warn_if_voter
 from meteora.server.membership.records import member_of
 from meteora.server.membership.shutdown import leave_or_transfer
 from meteora.server.requests.gate import Gate
@@ -53,7 +53,7 @@ class LocalMember:
     _flush_state: Callable[[], Awaitable[None]]
     _transport: Transport
     _search: PeerSearch
-    _promise_notes: PromiseNotes
+    _promise_notes: PromiseStore
 
     def __init__(
         self, config: NodeConfig, start: Start, host: Host, parts: AsyncExitStack, tasks: BackgroundTasks
@@ -77,7 +77,7 @@ class LocalMember:
         self.identity = Identity(
             stored.cluster_id, stored.node_id, stored.instance_id, config.raft_address, host.release, run_id
         )
-        self._promise_notes = PromiseNotes(self._disk)
+        self._promise_notes = PromiseStore(self._disk)
         # Open the disk before building the settings, because this may mark the member as catching up.
         log, state_machine, snapshots = await self._disk.open(self._parts)
         self._flush_state = state_machine.database.flush
@@ -87,20 +87,20 @@ class LocalMember:
         transport = self._transport = host.new_transport(self.identity, node.inbox, address)
         self._parts.push_async_callback(transport.close)
         self._parts.push_async_callback(node.stop)
-        ask = asking_by(host.dialler)
+        ask = meet_client(host.dialler)
         self._search = PeerSearch(node, stored.cluster_id, config.peers_to_ask, transport.disconnected, ask)
         if not self._start.has_joined:
             await ensure_no_copy(swap.amended(given), self._directory, node, self._search)
         if stored.peers:
             await ensure_only_cluster(config, self._directory, node, host.dialler)
-        node.set_withheld(is_withheld=swap.is_under_way)
+        node.set_withheld(is_withheld=swap.is_in_progress)
         self.gate = Gate(node, host.wall_clock)
         self.cluster = Cluster(
             node,
             stored.cluster_id,
             host.dialler,
             lambda: self.gate.member_authorization,
-            has_proven_peers=host.has_proven_peers,
+            has_authenticated_peers=host.has_authenticated_peers,
             origin=swap.origin,
             bootstrap=bootstrap_of(config),
         )
@@ -135,7 +135,7 @@ class LocalMember:
         )
 
     async def _note_caught_up(self, unconfirmed_members: set[int]) -> bool:
-        ask = asking_by(self._host.dialler)
+        ask = meet_client(self._host.dialler)
         if unconfirmed_members and not await wait_for_confirmation(
             self.node, self.identity.cluster_id, unconfirmed_members, ask
         ):
@@ -151,14 +151,14 @@ class LocalMember:
         node.failed.add_done_callback(partial(note_failure, self._directory))
         tasks.failure.add_done_callback(lambda failure: node.fail(failure.result()))
         node.start(self._transport)
-        tasks.run("persist the feature level", partial(keep_level_noted, node, self._disk))
-        self._parts.push_async_callback(self._promise_notes.note_last, node)
+        tasks.run("persist the feature level", partial(persist_feature_level, node, self._disk))
+        self._parts.push_async_callback(self._promise_notes.persist_at_shutdown, node)
         tasks.run("persist the peers' acknowledgements", partial(self._promise_notes.keep_current, node))
         tasks.run("monitor RocksDB", partial(monitor_background_errors, node.database_property))
         tasks.run("confirm the membership", self._confirm_membership)
         tasks.run("search for peers", self._search.run)
         if self.config.learner:
-            tasks.run("check the role", partial(warn_of_vote, node, self.identity.instance_id))
+            tasks.run("check the role", partial(warn_if_voter, node, self.identity.instance_id))
 
     async def _confirm_membership(self) -> None:
         await confirm_membership(
@@ -188,7 +188,7 @@ class LocalMember:
         """Wait until `stopped` is done, or until the node is removed or fails."""
         await asyncio.wait((stopped, self.node.failed, self.node.removed), return_when=asyncio.FIRST_COMPLETED)
 
-    async def step_back(self) -> Removal | None:
+    async def prepare_shutdown(self) -> Removal | None:
         """Leave the cluster or transfer leadership. Return the kind of removal, or None if still a member."""
         await leave_or_transfer(self.node, self.cluster, leaves=self.config.enable_auto_leaving)
         return note_removal(self.node, self._directory)
@@ -204,7 +204,7 @@ DAMAGES: Final = (Corruption, DirectoryDamaged, StateDiverged)
 """Errors that make a data directory unusable for its cluster."""
 
 
-def damage_to_repair(config: NodeConfig, error: BaseException) -> MeteoraError | None:
+def corruption_to_repair(config: NodeConfig, error: BaseException) -> MeteoraError | None:
     """Return the corruption error to restart with under `--auto-replace`, or None if the node must stop."""
     if isinstance(error, DAMAGES) and config.auto_replace and config.peers_to_ask:
         # Copy the error, because its traceback would keep the previous run's objects in memory.

@@ -16,7 +16,7 @@ from meteora.tls.self_signed import self_signed_files
 
 _LOCAL_HOSTS = ("localhost", "127.0.0.1", "::1")
 
-_SPOKEN_ON_KV = (HTTP2, HTTP1)
+_KV_ALPN = (HTTP2, HTTP1)
 """ALPN protocols of the KV port. HTTP/2 comes first, because it carries both gRPC and plain HTTP."""
 
 _log = get_logger("tls")
@@ -44,13 +44,13 @@ def open_tls(config: NodeConfig, data_directory: Path) -> NodeTls:
     restrictions = _restrictions(config)
     incoming = None
     if kv is not None:
-        of_kv = Certificates(kv, alpn=_SPOKEN_ON_KV, serves_clients=True, restrictions=restrictions)
+        of_kv = Certificates(kv, alpn=_KV_ALPN, serves_clients=True, restrictions=restrictions)
         incoming = IncomingTls(of_kv, service="kv", allowed_names=config.client_allowed_names)
     if raft is None:
         return NodeTls(incoming)
     names = config.peer_allowed_names
     certificates = Certificates(raft, checks_address=not names, restrictions=restrictions)
-    if not names and incoming is not None and _have_one_authority(incoming.certificates, certificates):
+    if not names and incoming is not None and _share_ca(incoming.certificates, certificates):
         _log.warning(
             "any client certificate is also accepted as a peer certificate, because both ports trust the same CA: "
             "set --peer-allowed-names, or use a separate CA for peers"
@@ -75,7 +75,7 @@ def _restrictions(config: NodeConfig) -> Restrictions:
     return Restrictions(config.tls_min_version, config.tls_max_version, config.cipher_suites)
 
 
-def _have_one_authority(one: Certificates, other: Certificates) -> bool:
+def _share_ca(one: Certificates, other: Certificates) -> bool:
     ca_pem = one.current.ca_pem
     return ca_pem is not None and ca_pem == other.current.ca_pem
 

@@ -49,7 +49,7 @@ MAX_NODE_ID: Final = (1 << 64) - 1
 
 DIGEST_BYTES: Final = hashlib.sha256().digest_size
 
-SEALED_BYTES: Final = 512
+SEAL_ALIGNMENT_BYTES: Final = 512
 """Alignment in bytes of the final digest in a sealed file."""
 
 _HEADER: Final = b"H"
@@ -107,7 +107,7 @@ class BackupWriter:
 
     def begin(self, header: Header) -> bytes:
         """Return the magic and the header frame."""
-        return self._taken(MAGIC + _frame(_HEADER, encode_json(header)))
+        return self._hashed(MAGIC + _frame(_HEADER, encode_json(header)))
 
     def add(self, pairs: Iterable[Pair]) -> bytes:
         """Return a frame with the next records in key order, which must fit in `MAX_RECORDS_BYTES`."""
@@ -120,22 +120,22 @@ class BackupWriter:
             f"a backup frame of {len(payload)} bytes exceeds the size that readers accept",
         )
         self.records += len(parts) // 3
-        return self._taken(_frame(_RECORDS, payload))
+        return self._hashed(_frame(_RECORDS, payload))
 
     def end(self, index: int, term: int) -> bytes:
         """Return the end frame and the digest."""
         summary = Summary(index=index, term=term, records=self.records)
-        end = self._taken(_frame(_END, encode_json(summary)))
+        end = self._hashed(_frame(_END, encode_json(summary)))
         return end + self._digest.digest()
 
-    def _taken(self, piece: bytes) -> bytes:
+    def _hashed(self, piece: bytes) -> bytes:
         self._digest.update(piece)
         return piece
 
 
 def padding_of(size_bytes: int) -> bytes:
     """Return the zero padding that starts the seal of a file of this size."""
-    return bytes(-size_bytes % SEALED_BYTES)
+    return bytes(-size_bytes % SEAL_ALIGNMENT_BYTES)
 
 
 class BackupReader:
@@ -155,7 +155,7 @@ class BackupReader:
             raise BackupDamaged("its file signature is unknown: it is not a backup, or a newer release wrote it")
         kind, payload = self._frame()
         if kind != _HEADER:
-            raise self._damaged("there is no header")
+            raise self._corrupt("there is no header")
         self.header = self._decoded(Header, payload)
         self.summary: Summary | None = None
         """The summary. None until all records have been read and the whole file is verified."""
@@ -167,7 +167,7 @@ class BackupReader:
             if kind == _END:
                 break
             if kind != _RECORDS:
-                raise self._damaged(f"unexpected frame of kind {kind!r} among the records")
+                raise self._corrupt(f"unexpected frame of kind {kind!r} among the records")
             yield from self._records_in(payload)
         self._end(self._decoded(Summary, payload))
 
@@ -175,29 +175,29 @@ class BackupReader:
         offset, end = 0, len(payload)
         while offset < end:
             if offset + _RECORD.size > end:
-                raise self._damaged("a record is truncated")
+                raise self._corrupt("a record is truncated")
             key_bytes, value_bytes = _RECORD.unpack_from(payload, offset)
             key_offset = offset + _RECORD.size
             value_offset = key_offset + key_bytes
             offset = value_offset + value_bytes
             if offset > end:
-                raise self._damaged("a record is truncated")
+                raise self._corrupt("a record is truncated")
             key = payload[key_offset:value_offset]
             if key <= self._last_key:
-                raise self._damaged("its keys are not in order")
+                raise self._corrupt("its keys are not in order")
             self._last_key = key
             self._records += 1
             yield key, payload[value_offset:offset]
 
     def _end(self, summary: Summary) -> None:
         if summary.records != self._records:
-            raise self._damaged(f"it has {self._records} records, but its summary lists {summary.records}")
+            raise self._corrupt(f"it has {self._records} records, but its summary lists {summary.records}")
         expected = self._digest.digest()
         if self._read(DIGEST_BYTES, "its checksum") != expected:
             raise BackupDamaged("its checksum does not match: it is corrupt")
-        rest = self._file.read(SEALED_BYTES + DIGEST_BYTES)
+        rest = self._file.read(SEAL_ALIGNMENT_BYTES + DIGEST_BYTES)
         if rest and rest != self._seal():
-            raise self._damaged("it has trailing data")
+            raise self._corrupt("it has trailing data")
         self.summary = summary
 
     def _seal(self) -> bytes:
@@ -209,10 +209,10 @@ class BackupReader:
         head = self._read(_FRAME.size, "the next frame")
         kind, size_bytes, expected = _FRAME.unpack(head)
         if size_bytes > (MAX_RECORDS_BYTES if kind == _RECORDS else MAX_JSON_BYTES):
-            raise self._damaged(f"a frame of {size_bytes} bytes is too large")
+            raise self._corrupt(f"a frame of {size_bytes} bytes is too large")
         payload = self._read(size_bytes, "the rest of a frame")
         if _checksum(kind, payload) != expected:
-            raise self._damaged("a frame checksum does not match")
+            raise self._corrupt("a frame checksum does not match")
         return kind, payload
 
     def _read(self, size_bytes: int, what: str) -> bytes:
@@ -230,9 +230,9 @@ class BackupReader:
         try:
             return decode_json(kind, payload)
         except (ValueError, TypeError, KeyError, RecursionError) as error:
-            raise self._damaged(f"its {kind.__name__.lower()} can't be read: {error!r}") from error
+            raise self._corrupt(f"its {kind.__name__.lower()} can't be read: {error!r}") from error
 
-    def _damaged(self, what: str) -> BackupDamaged:
+    def _corrupt(self, what: str) -> BackupDamaged:
         return BackupDamaged(f"it is corrupt before byte {self.position_bytes}: {what}")
 
 

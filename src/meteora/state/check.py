@@ -27,9 +27,9 @@ from meteora.state.records import (
 )
 from meteora.state.sessions import decode_session
 from meteora.state.timeline import CLOCKS_KEY, MARKS, UNTIMED_KEY, decode_clocks, decode_mark
-from meteora.state.users import USERS_PREFIX, Users, take_record
+from meteora.state.users import USERS_PREFIX, Users, load_auth_record
 from meteora.storage.rocks import KEY_VALUE, without_advice
-from meteora.storage.salvage import Tell, salvaged
+from meteora.storage.salvage import ReportProblem, salvaged
 
 _SESSION_KEY_BYTES = len(session_key(0))
 
@@ -45,20 +45,20 @@ class FoundState:
     membership: bytes = b""
 
 
-def check_state(path: Path, tell: Tell) -> FoundState:
-    """Check the state in the directory `path`, report problems to `tell`, and return a summary."""
+def check_state(path: Path, on_problem: ReportProblem) -> FoundState:
+    """Check the state in the directory `path`, report problems to `on_problem`, and return a summary."""
     found = FoundState()
     if not (path / "CURRENT").exists():
-        tell(f"{path}: the state is missing")
+        on_problem(f"{path}: the state is missing")
         return found
-    with salvaged(path, KEY_VALUE, tell) as database:
+    with salvaged(path, KEY_VALUE, on_problem) as database:
         if database is None:
             return found
         for key, record in database.pairs():
             try:
                 _take(path, key, record, found)
             except Corruption as error:
-                tell(f"{path}: key {key!r}: {without_advice(error)}")
+                on_problem(f"{path}: key {key!r}: {without_advice(error)}")
         if found.position is None and not database.has_gaps and not database.get(APPLIED_KEY):
             found.position = (0, 0)
     return found
@@ -77,7 +77,7 @@ def _take(path: Path, key: bytes, record: bytes, found: FoundState) -> None:
     elif key == MEMBERSHIP_KEY:
         found.membership = record
     elif key[:1] == USERS_PREFIX:
-        take_record(Users(), key, record)
+        load_auth_record(Users(), key, record)
     else:
         _check(path, key, record)
 

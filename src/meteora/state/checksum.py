@@ -54,7 +54,7 @@ class Checkpoint(NamedTuple):
     checksum: int
 
 
-_NOWHERE: Final = Checkpoint(0, -1, 0)
+_NO_CHAIN: Final = Checkpoint(0, -1, 0)
 """Placeholder for a state without a chain."""
 
 
@@ -63,7 +63,7 @@ class RollingHash:
 
     def __init__(self, newest: Checkpoint | None = None) -> None:
         """Continue from `newest`. With None, there is no chain until the next one starts."""
-        self._index, self._begun_at, self._checksum = newest or _NOWHERE
+        self._index, self._begun_at, self._checksum = newest or _NO_CHAIN
         self._remembered: deque[Checkpoint] = deque(maxlen=REMEMBERED_CHECKPOINTS)
 
     def take(self, entry: Entry, effects: bytes) -> None:
@@ -88,7 +88,7 @@ class RollingHash:
     def checkpoints(self) -> list[Checkpoint]:
         """Return the saved checkpoints and the current one, which lets idle replicas compare at their last index."""
         newest = self._newest()
-        is_more = newest not in self._remembered and newest != _NOWHERE
+        is_more = newest not in self._remembered and newest != _NO_CHAIN
         return [*self._remembered, newest] if is_more else list(self._remembered)
 
     def _newest(self) -> Checkpoint:

@@ -22,7 +22,7 @@ from meteora.raft.errors import ensure
 from meteora.state.keyspace.lease_reads import LeasedKeys
 from meteora.state.keyspace.reads import View
 from meteora.state.keyspace.store import Revisions
-from meteora.state.reclaiming import live_data_fit, merging_bytes, parts_to_merge
+from meteora.state.reclaiming import compaction_space_bytes, live_data_fit, ranges_to_compact
 from meteora.state.records import (
     END,
     State,
@@ -33,7 +33,7 @@ from meteora.state.records import (
 from meteora.state.scan import Derive, Derived, Everything, Source, StateScan, Values
 from meteora.state.snapshots import build_state, write_snapshot
 from meteora.storage.disk_thread import DiskThread
-from meteora.storage.rocks import KEY_VALUE, MAX_UNMERGED_TABLES, Rocks, TableWriter, WriteBatch
+from meteora.storage.rocks import KEY_VALUE, MAX_LEVEL0_TABLES, Rocks, TableWriter, WriteBatch
 from meteora.storage.snapshot_files import Manifest, remove
 from meteora.storage.throttle import Abandoned, Throttle
 
@@ -43,12 +43,12 @@ REPLAY_BOUND_BYTES: Final = 64 * 1024 * 1024
 A flush starts at half this size, because writes continue during the flush.
 """
 
-UNMERGED_AFTER_BYTES: Final = 4 * 1024 * 1024
+SUSPEND_COMPACTION_AFTER_BYTES: Final = 4 * 1024 * 1024
 """Bytes after which a long write suspends RocksDB compactions. Its flushes would otherwise trigger compactions that
 compete for CPU while all other writes are blocked.
 """
 
-UNMERGED_SPARE_BYTES: Final = MAX_UNMERGED_TABLES * KEY_VALUE.memtable_bytes
+SUSPEND_COMPACTION_SPARE_BYTES: Final = MAX_LEVEL0_TABLES * KEY_VALUE.memtable_bytes
 """Spare disk bytes required to suspend compactions. The next compaction rewrites all accumulated tables."""
 
 Arguments = TypeVarTuple("Arguments")
@@ -111,7 +111,7 @@ class StateDatabase:
         self._flusher = new_thread("kv flush")
         self._snapshots = self.add_thread("kv snapshots")
         self._scanner = self.add_thread("kv scans")
-        self._merger = self.add_thread("kv merges")
+        self._compactor = self.add_thread("kv merges")
         self._writer = new_thread("kv long writes")
         self._long_write: Throttle | None = None
         """The throttle of the long write in progress."""
@@ -201,11 +201,11 @@ class StateDatabase:
         rocks, began_bytes = self.rocks, self._written_bytes
 
         def must_wait() -> bool:
-            is_large = self._written_bytes - began_bytes >= UNMERGED_AFTER_BYTES
-            if is_large and self.spare_bytes() >= UNMERGED_SPARE_BYTES:
-                rocks.suspend_merges()
+            is_large = self._written_bytes - began_bytes >= SUSPEND_COMPACTION_AFTER_BYTES
+            if is_large and self.spare_bytes() >= SUSPEND_COMPACTION_SPARE_BYTES:
+                rocks.suspend_compactions()
             else:
-                rocks.resume_merges()
+                rocks.resume_compactions()
             return self.is_write_stalled()
 
         def stage(batch: WriteBatch) -> None:
@@ -216,7 +216,7 @@ class StateDatabase:
         try:
             yield stage
         finally:
-            rocks.resume_merges()
+            rocks.resume_compactions()
 
     def is_write_stalled(self) -> bool:
         """Return whether RocksDB is stalling writes, in which case a write would block the event loop."""
@@ -305,7 +305,7 @@ class StateDatabase:
                 before = _table_bytes(rocks)
                 await self.flush()
                 free_bytes -= max(_table_bytes(self.rocks) - before, 0)
-            return await self._merger.run(_merge, rocks, throttle, free_bytes, history_bytes, first_key)
+            return await self._compactor.run(_compact, rocks, throttle, free_bytes, history_bytes, first_key)
         return 0
 
     # Snapshots
@@ -393,14 +393,14 @@ def _table_bytes(rocks: Rocks) -> int:
     return rocks.property_value("total-sst-files-size") or 0
 
 
-def _merge(rocks: Rocks, throttle: Throttle, free_bytes: float, history_bytes: int, first_key: bytes) -> int:
+def _compact(rocks: Rocks, throttle: Throttle, free_bytes: float, history_bytes: int, first_key: bytes) -> int:
     # The database is open unless this raises: `discard` abandons the work first, and then waits for the threads.
     throttle.pause()
     tables = rocks.tables()
-    needed_bytes = merging_bytes(tables, rocks.property_value("base-level") or 0)
+    needed_bytes = compaction_space_bytes(tables, rocks.property_value("base-level") or 0)
     max_table_bytes = _table_bytes(rocks) + free_bytes
     all_parts_fit = cache(lambda: live_data_fit(rocks, free_bytes - history_bytes, throttle.step))
-    for lower, upper in parts_to_merge(tables, first_key):
+    for lower, upper in ranges_to_compact(tables, first_key):
         throttle.pause()
         if _table_bytes(rocks) + needed_bytes > max_table_bytes and not all_parts_fit():
             return needed_bytes

@@ -31,12 +31,14 @@ from meteora.state.result import WriteResult
 
 KEPT_RESULTS: Final = b"t"
 
-MAX_RESULTS_OF_CLIENT: Final = 1_000
+MAX_RESULTS_PER_CLIENT: Final = 1_000
 """Maximum results per client. Beyond it, the lowest sequence number is evicted. All replicas must agree, so a change
 requires a new feature level.
 """
 
-OTHER_WRITE: Final = "the request id was already used for a different write: give each write a new sequence number"
+REQUEST_ID_REUSED: Final = (
+    "the request id was already used for a different write: give each write a new sequence number"
+)
 
 MAX_RESULTS: Final = 500_000
 """Maximum results across all clients, at about 80 bytes of memory each. A change requires a new feature level."""
@@ -136,7 +138,7 @@ def read_result(view: View, _: Revisions, command: Command) -> WriteResult:
     kept = decode_result(record)
     # A retried grant can differ, because another node may have chosen another lease id or a longer TTL.
     if command.kind is not CommandKind.GRANT_LEASE and kept.checksum != crc32(command.value):
-        raise OutcomeUnknown(OTHER_WRITE)
+        raise OutcomeUnknown(REQUEST_ID_REUSED)
     return WriteResult(0, kept.revision, kept.effect)
 
 
@@ -164,7 +166,7 @@ class KeptResults:
         insort(sequences, sequence)
         self.count += 1
         self._changes[result_key(client_id, sequence)] = record
-        self._forget(client_id, len(sequences) - MAX_RESULTS_OF_CLIENT)
+        self._forget(client_id, len(sequences) - MAX_RESULTS_PER_CLIENT)
 
     def forget_below(self, client_id: int, sequence: int) -> None:
         """Drop a client's results with sequence numbers below `sequence`."""

@@ -175,10 +175,10 @@ class StateMachine:
 
     # Applying
 
-    def apply(self, entries: Sequence[Entry], *, leaves_long: bool = False, max_seconds: float = inf) -> list[Applied]:
+    def apply(self, entries: Sequence[Entry], *, defer_long: bool = False, max_seconds: float = inf) -> list[Applied]:
         """Apply consecutive command entries, starting at `applied_index + 1`. Return each command's result in order.
 
-        With `leaves_long`, stop before an entry that would block the event loop, which the caller then passes to
+        With `defer_long`, stop before an entry that would block the event loop, which the caller then passes to
         `apply_long`. No new write starts after `max_seconds`. `applied_index` shows how far the call got.
 
         Raises `InvariantViolation` for an unexpected entry. Raises `Corruption` for an unreadable batch,
@@ -199,7 +199,7 @@ class StateMachine:
                 elif not _is_long(store, commands := self._commands_of(run)):
                     batch = self.database.new_batch()
                     results += self._commit_batch(run, self._build_batch(store, batch, batch, run, commands))
-                elif leaves_long:
+                elif defer_long:
                     self.reader.revisions = None
                     self.database.begin_long_write()
                     break

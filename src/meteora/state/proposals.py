@@ -24,7 +24,7 @@ MAX_PROPOSAL_BYTES: Final = 1 + COMMAND_OVERHEAD_BYTES + MAX_KEY_BYTES + HIGHEST
 """Bytes of the largest write that any member accepts. A much larger entry could not be replicated."""
 
 
-_OF_REVISIONS: Final[Mapping[CommandKind, Callable[[bytes], object]]] = {
+_VALUE_DECODERS: Final[Mapping[CommandKind, Callable[[bytes], object]]] = {
     CommandKind.TRANSACTION: decode,
     CommandKind.RANGE_TRANSACTION: decode,
     CommandKind.COMPACT: decode_revision,
@@ -58,8 +58,8 @@ def refusal_of(batch: bytes, level: int) -> str:
 
 def _ensure_applicable(command: Command, level: int) -> None:
     """Raise `Corruption` unless a follower may propose this command at this feature level."""
-    if command.kind in _OF_REVISIONS and level >= LEVEL_OF_REVISIONS:
-        decoded = _OF_REVISIONS[command.kind](command.value)
+    if command.kind in _VALUE_DECODERS and level >= LEVEL_OF_REVISIONS:
+        decoded = _VALUE_DECODERS[command.kind](command.value)
         if isinstance(decoded, Transaction):
             _ensure_transaction(decoded, command.kind, level)
         return

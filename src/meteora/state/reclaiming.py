@@ -21,7 +21,7 @@ DELETION_BYTES: Final = 40
 """History overhead in bytes per deleted key, excluding the old version and the copies of the key."""
 
 
-def parts_to_merge(tables: Sequence[Table], first_key: bytes = b"") -> Iterator[KeyRange]:
+def ranges_to_compact(tables: Sequence[Table], first_key: bytes = b"") -> Iterator[KeyRange]:
     """Yield the key ranges that may hold obsolete records, one per table in the bottommost level.
 
     This keeps each compaction short, so a shutdown does not have to wait for all of them.
@@ -34,7 +34,7 @@ def parts_to_merge(tables: Sequence[Table], first_key: bytes = b"") -> Iterator[
             yield lower, upper
 
 
-def merging_bytes(tables: Sequence[Table], base_level: int) -> int:
+def compaction_space_bytes(tables: Sequence[Table], base_level: int) -> int:
     """Return the disk space that compaction needs if it removes nothing.
 
     RocksDB compacts all of level 0 into `base_level` at once, and deeper levels in bounded steps.

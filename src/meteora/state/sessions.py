@@ -87,16 +87,16 @@ class Session:
             # Slide the window. Some skipped numbers were never applied, so all lower numbers become unknown.
             self._forget_below(sequence - MAX_WINDOW + 1)
         self.above |= 1 << (sequence - self.done_through - 1)
-        self._close_ranks()
+        self._advance_done_through()
 
     def _forget_below(self, sequence: int) -> None:
         self.known_from = sequence
         if sequence - 1 > self.done_through:
             self.above >>= sequence - 1 - self.done_through
             self.done_through = sequence - 1
-            self._close_ranks()
+            self._advance_done_through()
 
-    def _close_ranks(self) -> None:
+    def _advance_done_through(self) -> None:
         """Advance `done_through` over the consecutive applied numbers that follow it."""
         done = (~self.above & (self.above + 1)).bit_length() - 1
         self.above >>= done

@@ -111,7 +111,7 @@ class Change(NamedTuple):
     """The new secret that members use to authenticate each other. Empty leaves it unchanged."""
 
     @property
-    def is_of_tokens_alone(self) -> bool:
+    def is_token_only(self) -> bool:
         """Whether the change affects only tokens."""
         return not (self.users or self.roles or self.secret) and self.enabled is None
 
@@ -170,7 +170,7 @@ class Users:
     def load(self, pairs: Iterable[tuple[bytes, bytes]]) -> Self:
         """Load stored records. Raises `Corruption`."""
         for key, record in pairs:
-            take_record(self, key, record)
+            load_auth_record(self, key, record)
         return self
 
     def apply(self, change: Change) -> list[tuple[bytes, bytes | None]] | None:
@@ -180,14 +180,14 @@ class Users:
         """
         if change.revision != self.revision:
             return None
-        change = change._replace(tokens={**self._ending(change), **change.tokens})
+        change = change._replace(tokens={**self._revoked_tokens(change), **change.tokens})
         _update(self.users, change.users)
         _update(self.roles, change.roles)
         _update(self.tokens, change.tokens)
         if change.enabled is not None:
             self.is_enabled = change.enabled
         self.secret = change.secret or self.secret
-        self.revision += not change.is_of_tokens_alone
+        self.revision += not change.is_token_only
         return list(self._records(change))
 
     def without_late_renewals(self, change: Change) -> Change:
@@ -199,7 +199,7 @@ class Users:
         }
         return change._replace(tokens=tokens)
 
-    def _ending(self, change: Change) -> dict[bytes, Token | None]:
+    def _revoked_tokens(self, change: Change) -> dict[bytes, Token | None]:
         """Return the tokens that a change implicitly revokes."""
         if change.enabled is False:
             return dict.fromkeys(self.tokens)
@@ -226,11 +226,11 @@ class Users:
             yield _ROLE_PREFIX + name.encode(), None if role is None else _record(_encode_role(role))
         for digest, token in change.tokens.items():
             yield TOKEN_PREFIX + digest, None if token is None else _record(list(token))
-        if not change.is_of_tokens_alone:
+        if not change.is_token_only:
             yield META_KEY, _meta_record(self, self.secret)
 
 
-def take_record(users: Users, key: bytes, record: bytes) -> None:
+def load_auth_record(users: Users, key: bytes, record: bytes) -> None:
     """Add one stored record. Raises `Corruption`."""
     kind, name = key[:2], key[2:]
     try:
@@ -259,7 +259,7 @@ def unknown_to_etcd(users: Mapping[str, User]) -> list[str]:
 def with_secret(record: bytes, secret: bytes) -> bytes:
     """Return the `META_KEY` record with a new secret, or unchanged if auth is disabled. Raises `Corruption`."""
     users = Users()
-    take_record(users, META_KEY, record)
+    load_auth_record(users, META_KEY, record)
     return _meta_record(users, secret) if users.is_enabled else record
 
 
@@ -267,7 +267,7 @@ def enables_users(record: bytes | None) -> bool:
     """Return whether this `META_KEY` record, if any, has authentication enabled. Raises `Corruption`."""
     users = Users()
     if record is not None:
-        take_record(users, META_KEY, record)
+        load_auth_record(users, META_KEY, record)
     return users.is_enabled
 
 

@@ -28,7 +28,7 @@ from meteora.durable_files import make_directory, move, replace_file, sync_direc
 from meteora.observability.logs import get_logger
 from meteora.raft.errors import ensure
 from meteora.storage import etcd_files
-from meteora.storage.directory_checks import checked_identity, refuse_strangers
+from meteora.storage.directory_checks import checked_identity, refuse_foreign_files
 from meteora.storage.directory_lock import LOCK, DirectoryLock, unusable
 from meteora.storage.identity import (
     FIRST_FORMAT,
@@ -41,7 +41,7 @@ from meteora.storage.identity import (
 )
 from meteora.storage.layout import AUTO_TLS, NESTED, STAMP, UNFINISHED_RESTORE, databases, give_to_owner
 from meteora.storage.layout_migration import nest_store
-from meteora.storage.modes import close_to_others
+from meteora.storage.modes import restrict_permissions
 
 _CATCHING_UP: Final = "catching-up"
 """A separate file, because earlier releases reject unknown identity fields, and deletion works on a full disk."""
@@ -78,11 +78,11 @@ class DataDirectory:
         """
         if is_etcds:
             nest_store(path)
-        lock = DirectoryLock.for_writing(path) if is_etcds else DirectoryLock.for_writing(path, refuse_strangers)
+        lock = DirectoryLock.for_writing(path) if is_etcds else DirectoryLock.for_writing(path, refuse_foreign_files)
         try:
             identity = checked_identity(lock, node_id, is_etcds=is_etcds)
             for each in {lock.root, lock.path}:
-                close_to_others(each)
+                restrict_permissions(each)
         except BaseException:
             _release(lock)
             raise

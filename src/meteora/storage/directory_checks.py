@@ -14,13 +14,13 @@ from meteora.errors import DataDirectoryError, DirectoryDamaged
 from meteora.storage import etcd_files
 from meteora.storage.directory_lock import DirectoryLock, directory_errors, may_write, unusable
 from meteora.storage.identity import Identity, read_identity
-from meteora.storage.layout import MAY_BE_THERE, NESTED, SWAP, UNFINISHED_RESTORE, databases, member_files
+from meteora.storage.layout import ALLOWED_NAMES, NESTED, SWAP, UNFINISHED_RESTORE, databases, member_files
 
 
 def checked_identity(lock: DirectoryLock, node_id: int, *, is_etcds: bool) -> Identity | None:
     """Return the identity in a locked store. Raise `DataDirectoryError` unless node `node_id` may use the store."""
     with directory_errors(lock.root):
-        _refuse_closed_parts(lock)
+        _refuse_unwritable_databases(lock)
         refuse_unfinished_restore(lock.path)
         refuse_unfinished_reset(lock)
         identity = read_identity(lock.path)
@@ -31,14 +31,14 @@ def checked_identity(lock: DirectoryLock, node_id: int, *, is_etcds: bool) -> Id
     return identity
 
 
-def _refuse_closed_parts(lock: DirectoryLock) -> None:
+def _refuse_unwritable_databases(lock: DirectoryLock) -> None:
     """Raise `DataDirectoryError` if the log or state is not writable, so that it isn't mistaken for lost data."""
     for part in databases(lock.path):
         if part.is_dir() and not may_write(part):
             raise unusable(lock.root, PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(part)))
 
 
-def refuse_strangers(path: Path) -> None:
+def refuse_foreign_files(path: Path) -> None:
     """Raise `DataDirectoryError` if the directory belongs to another program. Call this before writing to it."""
     try:
         names = sorted(each.name for each in path.iterdir()) if path.is_dir() else []
@@ -47,12 +47,12 @@ def refuse_strangers(path: Path) -> None:
         refuse_etcd(path)
     except OSError as error:
         raise unusable(path, error) from error
-    strangers = [name for name in names if not MAY_BE_THERE.fullmatch(name)]
-    if strangers:
-        more = f" and {len(strangers) - 3} more" if len(strangers) > 3 else ""
+    foreign_names = [name for name in names if not ALLOWED_NAMES.fullmatch(name)]
+    if foreign_names:
+        more = f" and {len(foreign_names) - 3} more" if len(foreign_names) > 3 else ""
         raise DataDirectoryError(
-            f"data directory {path} contains files that are not Meteora's ({', '.join(strangers[:3])}{more}): choose "
-            "an empty one with -d"
+            f"data directory {path} contains files that are not Meteora's ({', '.join(foreign_names[:3])}{more}): "
+            "choose an empty one with -d"
         )
 
 
@@ -62,12 +62,12 @@ def refuse_etcd(path: Path) -> None:
         raise DataDirectoryError(
             f"data directory {path} contains etcd data; nothing was changed. To use that data, run meteora etcd with "
             "etcd's flags on every member. To use a snapshot instead, save it while etcd is running: `etcdctl "
-            f"snapshot save etcd.db`. Stop etcd, and on every member run `{_hiding(path)}`. Then, on one member only, "
-            f"run `meteora restore etcd.db -d {_quoted(path)}`, and start that member first"
+            f"snapshot save etcd.db`. Stop etcd, and on every member run `{_hide_command(path)}`. Then, on one member "
+            f"only, run `meteora restore etcd.db -d {_quoted(path)}`, and start that member first"
         )
 
 
-def _hiding(path: Path) -> str:
+def _hide_command(path: Path) -> str:
     """Return the command that moves etcd's data to a hidden name on the same volume, which these checks ignore."""
     return f"mv {_quoted(path / etcd_files.MEMBER)} {_quoted(path / etcd_files.HIDDEN)}"
 
@@ -79,7 +79,7 @@ def _quoted(path: Path) -> str:
 def _refuse_two_stores(lock: DirectoryLock, identity: Identity | None) -> None:
     """Raise `DataDirectoryError` if etcd data and a member's state coexist, except during an in-place migration."""
     root, is_member = lock.root, identity is not None and identity.cluster_id != 0
-    is_swapping = (lock.path / SWAP).exists() and etcd_files.is_barred(root) and not etcd_files.is_taken_over(root)
+    is_swapping = (lock.path / SWAP).exists() and etcd_files.has_guard_file(root) and not etcd_files.is_taken_over(root)
     if is_member and not is_swapping and etcd_files.has_etcd_data(root):
         # If the operator now removes etcd's files to keep this node's state, that must not look like a reset.
         etcd_files.forget_member(root)
@@ -100,7 +100,7 @@ def two_stores_error(root: Path) -> DataDirectoryError:
 def refuse_unfinished_reset(lock: DirectoryLock) -> None:
     """Raise `DataDirectoryError` if an etcd-style reset has left the store behind. May raise `OSError`."""
     root, own = lock.root, [each.name for each in member_files(lock.path)]
-    if not own or etcd_files.is_barred(root) or etcd_files.has_etcd_data(root):
+    if not own or etcd_files.has_guard_file(root) or etcd_files.has_etcd_data(root):
         return
     if lock.layout == NESTED and etcd_files.is_taken_over(root):
         raise DataDirectoryError(

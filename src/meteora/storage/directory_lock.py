@@ -52,7 +52,7 @@ class DirectoryLock:
                 error.filename = with_names(str(error.filename))
                 raise
             parts.callback(os.close, self._file)
-            self._take()
+            self._acquire()
             if self.layout != (layout or layout_of(self.root)):
                 raise DataDirectoryError(f"another process has just moved the data in {self.name}: try again")
             self._parts = parts.pop_all()
@@ -117,7 +117,7 @@ class DirectoryLock:
             # Other errors, such as a lost search permission on a parent directory, don't prove a move.
             return error.errno not in (errno.ENOENT, errno.ENOTDIR)
 
-    def _take(self) -> None:
+    def _acquire(self) -> None:
         try:
             fcntl.flock(self._file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
@@ -133,7 +133,7 @@ class DirectoryLock:
 
 
 @contextmanager
-def held_anew(name: Path, check: Callable[[Path], None] = lambda _: None) -> Iterator[DirectoryLock]:
+def lock_new_directory(name: Path, check: Callable[[Path], None] = lambda _: None) -> Iterator[DirectoryLock]:
     """Lock an existing directory that has no lock file, unless `check` raises.
 
     Raises `DataDirectoryError` if another process created the lock file first.
@@ -156,7 +156,7 @@ def held_anew(name: Path, check: Callable[[Path], None] = lambda _: None) -> Ite
 
 
 @contextmanager
-def held_still(name: Path) -> Iterator[DirectoryLock]:
+def lock_read_only(name: Path) -> Iterator[DirectoryLock]:
     """Lock a directory without writing to it.
 
     Raises `DataDirectoryError` if it is in use or has no lock file.

@@ -38,18 +38,18 @@ class DiskThread:
         """
         self._refuse_if_closed()
         loop = asyncio.get_running_loop()
-        answer: asyncio.Future[T] = loop.create_future()
+        reply: asyncio.Future[T] = loop.create_future()
 
         def job() -> None:
             try:
                 result = function(*arguments)
             except BaseException as error:  # noqa: BLE001 - passed to the caller
-                _tell(loop, _set_exception, answer, error)
+                _call_on_loop(loop, _set_exception, reply, error)
             else:
-                _tell(loop, _set_result, answer, result)
+                _call_on_loop(loop, _set_result, reply, result)
 
         self._jobs.put(job)
-        return await answer
+        return await reply
 
     def begin(self, function: Callable[[], object], done: Callable[[BaseException | None], object]) -> None:
         """Run `function` on the thread, then call `done` on the current loop with its exception or None.
@@ -63,9 +63,9 @@ class DiskThread:
             try:
                 function()
             except BaseException as error:  # noqa: BLE001 - passed to the caller
-                _tell(loop, done, error)
+                _call_on_loop(loop, done, error)
             else:
-                _tell(loop, done, None)
+                _call_on_loop(loop, done, None)
 
         self._jobs.put(job)
 
@@ -75,16 +75,16 @@ class DiskThread:
         Raises `RuntimeError` after `close`.
         """
         self._refuse_if_closed()
-        answer: Future[T] = Future()
+        reply: Future[T] = Future()
 
         def job() -> None:
             try:
-                answer.set_result(function(*arguments))
+                reply.set_result(function(*arguments))
             except BaseException as error:  # noqa: BLE001 - passed to the caller
-                answer.set_exception(error)
+                reply.set_exception(error)
 
         self._jobs.put(job)
-        return answer.result()
+        return reply.result()
 
     def close(self) -> None:
         """Finish the queued jobs, then stop the thread. Idempotent."""
@@ -103,18 +103,18 @@ class DiskThread:
             del job
 
 
-def _tell(loop: asyncio.AbstractEventLoop, *callback_and_arguments: Any) -> None:
+def _call_on_loop(loop: asyncio.AbstractEventLoop, *callback_and_arguments: Any) -> None:
     # A closed loop raises `RuntimeError`, and has no waiter left to notify.
     with contextlib.suppress(RuntimeError):
         loop.call_soon_threadsafe(*callback_and_arguments)
 
 
-def _set_result(answer: "asyncio.Future[T]", result: T) -> None:
-    if not answer.done():
-        answer.set_result(result)
+def _set_result(reply: "asyncio.Future[T]", result: T) -> None:
+    if not reply.done():
+        reply.set_result(result)
 
 
-def _set_exception(answer: "asyncio.Future[T]", error: BaseException) -> None:
-    if not answer.done():
+def _set_exception(reply: "asyncio.Future[T]", error: BaseException) -> None:
+    if not reply.done():
         # A future rejects `StopIteration`, which would leave the caller waiting forever.
-        answer.set_exception(RuntimeError(repr(error)) if isinstance(error, StopIteration) else error)
+        reply.set_exception(RuntimeError(repr(error)) if isinstance(error, StopIteration) else error)

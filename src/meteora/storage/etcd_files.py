@@ -9,7 +9,8 @@
     etcd-DATE-TIME/             the same, in the flat layout
     has-member                  flat layout only: member/ had a guard file, so a missing member/ means a reset
 
-Rule: the guard file stays in place from `bar` until `lift_bar`, even while etcd's files are moved away.
+Rule: the guard file stays in place from `write_guard_file` until `remove_guard_file`, even while etcd's files are moved
+away.
 
 All functions block, and may raise `OSError`.
 """
@@ -32,7 +33,7 @@ DATABASE: Final = "member/snap/db"
 LOG: Final = "member/wal"
 HAS_MEMBER: Final = "has-member"
 
-BARS: Final = {FLAT: "ffffffffffffffff-ffffffffffffffff.wal", NESTED: "ffffffffffffffff-fffffffffffffffe.wal"}
+GUARD_FILES: Final = {FLAT: "ffffffffffffffff-ffffffffffffffff.wal", NESTED: "ffffffffffffffff-fffffffffffffffe.wal"}
 """The guard file's name in each layout. Releases 0.5.0 and 0.6.0 accept only the flat layout's name."""
 
 MARK: Final = "member/METEORA"
@@ -42,7 +43,7 @@ _MARK_TEXT: Final = (
     b"The file in wal/ keeps etcd from starting here. In place of snap/db, `meteora etcd-snapshot` writes a snapshot.\n"
 )
 
-_BAR_CONTENT: Final = (8).to_bytes(8, "little") + b"\x08\x02\x10\x01\x1a\x02no\nMeteora keeps etcd from starting.\n"
+_GUARD_CONTENT: Final = (8).to_bytes(8, "little") + b"\x08\x02\x10\x01\x1a\x02no\nMeteora keeps etcd from starting.\n"
 """A well-formed record with a wrong checksum. etcd 3.4 would truncate an unparsable record as a torn write."""
 
 _LOG_FILE: Final = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")
@@ -54,7 +55,7 @@ def log_files(directory: Path) -> list[Path]:
 
 
 def _is_log_file(path: Path) -> bool:
-    return _LOG_FILE.fullmatch(path.name) is not None and path.name not in BARS.values()
+    return _LOG_FILE.fullmatch(path.name) is not None and path.name not in GUARD_FILES.values()
 
 
 def has_etcd_data(root: Path) -> bool:
@@ -103,9 +104,9 @@ def is_mark(trace: str) -> bool:
     return Path(trace).name == Path(MARK).name
 
 
-def is_barred(root: Path) -> bool:
+def has_guard_file(root: Path) -> bool:
     """Return whether member/ contains the guard file."""
-    return bool(_bars_in(root / LOG))
+    return bool(_guard_files_in(root / LOG))
 
 
 def is_taken_over(root: Path) -> bool:
@@ -113,36 +114,38 @@ def is_taken_over(root: Path) -> bool:
     return (root / MARK).exists()
 
 
-def bar(root: Path, log_directory: Path | None, layout: str) -> None:
+def write_guard_file(root: Path, log_directory: Path | None, layout: str) -> None:
     """Durably create the guard file for `layout`, so that etcd can't start. `log_directory` is etcd's --wal-dir."""
-    rename_bar(root, layout)
+    rename_guard_file(root, layout)
     # The name in --wal-dir never changes, because `meteora downgrade` does not know that directory.
-    for directory, name in zip(_log_directories(root, log_directory), (BARS[layout], BARS[FLAT]), strict=False):
-        if not _bars_in(directory):
+    for directory, name in zip(
+        _log_directories(root, log_directory), (GUARD_FILES[layout], GUARD_FILES[FLAT]), strict=False
+    ):
+        if not _guard_files_in(directory):
             make_directory(directory, OWNER_ONLY)
-            replace_file(directory / name, _BAR_CONTENT)
+            replace_file(directory / name, _GUARD_CONTENT)
         # A killed process may have created the file without fsyncing the directory.
         sync_directory(directory)
     if layout == FLAT and not (root / HAS_MEMBER).exists():
         replace_file(root / HAS_MEMBER, b"")
 
 
-def rename_bar(root: Path, layout: str) -> None:
+def rename_guard_file(root: Path, layout: str) -> None:
     """Durably rename an existing guard file to its name in `layout`."""
-    for path in _bars_in(root / LOG):
-        if path.name != BARS[layout]:
-            move(path, path.with_name(BARS[layout]))
+    for path in _guard_files_in(root / LOG):
+        if path.name != GUARD_FILES[layout]:
+            move(path, path.with_name(GUARD_FILES[layout]))
 
 
-def _bars_in(directory: Path) -> list[Path]:
-    return [directory / name for name in BARS.values() if (directory / name).exists()]
+def _guard_files_in(directory: Path) -> list[Path]:
+    return [directory / name for name in GUARD_FILES.values() if (directory / name).exists()]
 
 
-def lift_bar(root: Path, log_directory: Path | None) -> None:
+def remove_guard_file(root: Path, log_directory: Path | None) -> None:
     """Durably remove the guard files, so that etcd can start again."""
     forget_member(root)
     for directory in _log_directories(root, log_directory):
-        for path in _bars_in(directory):
+        for path in _guard_files_in(directory):
             path.unlink()
             sync_directory(directory)
     with suppress(OSError):
@@ -158,7 +161,7 @@ def forget_member(root: Path) -> None:
 def take_over(root: Path, log_directory: Path | None, layout: str) -> None:
     """Durably create the guard file, then the marker. A marker without a guard file thus indicates a deletion."""
     make_directory(root / MEMBER, OWNER_ONLY)
-    bar(root, log_directory, layout)
+    write_guard_file(root, log_directory, layout)
     if not is_taken_over(root):
         write_mark(root)
 
@@ -197,7 +200,7 @@ def set_etcd_aside(root: Path, target: Path) -> None:
         aside = target / part if can_rename(directory, target.parent) else directory / name
         make_directory(aside, OWNER_ONLY)
         for path in directory.iterdir():
-            if path.name not in (*BARS.values(), name) and not (aside / path.name).exists():
+            if path.name not in (*GUARD_FILES.values(), name) and not (aside / path.name).exists():
                 move(path, aside / path.name)
     with suppress(OSError):
         (root / SNAPSHOTS).rmdir()

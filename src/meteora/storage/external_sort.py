@@ -17,7 +17,7 @@ from typing import BinaryIO, Final, NamedTuple
 from meteora.errors import DiskFull
 from meteora.storage.disk_errors import failure, is_full
 from meteora.storage.disk_space import disk_space
-from meteora.storage.open_directory import nameless_file
+from meteora.storage.open_directory import anonymous_file
 
 RUN_BYTES: Final = 32 << 20
 """Bytes of entries buffered in memory before they spill to the file as a run."""
@@ -89,7 +89,7 @@ class ExternalSort:
         directory, min_free_bytes, has_log = self._scratch
         if disk_space(directory).free_bytes - self._held_bytes < min_free_bytes:
             raise self._no_space()
-        file = self._file = self._file or nameless_file(directory)
+        file = self._file = self._file or anonymous_file(directory)
         begin = synced = file.tell()
         for block in _blocks(self._held()):
             file.write(block)

@@ -6,7 +6,7 @@ from pathlib import Path
 from meteora.errors import StorageError
 from meteora.storage.log_frames import LogState
 from meteora.storage.rocks import without_advice
-from meteora.storage.salvage import Tell
+from meteora.storage.salvage import ReportProblem
 from meteora.storage.watermark import read_watermark
 
 
@@ -28,12 +28,12 @@ class FoundLog:
         return self.terms.get(index)
 
 
-def check_watermark(path: Path, write_number: int, tell: Tell) -> None:
+def check_watermark(path: Path, write_number: int, on_problem: ReportProblem) -> None:
     """Report lost writes if `write_number`, the log's last readable write, is below the watermark in `path`."""
     try:
         durable_number = read_watermark(path / "watermark")
     except StorageError as error:
-        tell(without_advice(error))
+        on_problem(without_advice(error))
         return
     if write_number < durable_number:
-        tell(f"{path}: {durable_number} writes were acknowledged, but only {write_number} are readable")
+        on_problem(f"{path}: {durable_number} writes were acknowledged, but only {write_number} are readable")

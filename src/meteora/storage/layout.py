@@ -41,23 +41,25 @@ UNFINISHED_RESTORE: Final = "unfinished-restore"
 STAMP: Final = "[0-9]" * 8 + "-" + "[0-9]" * 6 + "*"
 """Glob for the timestamp in the name of a set-aside directory, strict enough not to match installer files."""
 
-_FROM_OTHERS: Final = re.compile(r"\..*|lost\+found")
+_IGNORED_NAMES: Final = re.compile(r"\..*|lost\+found")
 """Names ignored in a data directory: hidden files and lost+found."""
 
 _DATABASES: Final = re.compile(r"raft|kv(-[0-9]+)?")
 
-OF_MEMBER: Final = re.compile(
+MEMBER_FILE_NAMES: Final = re.compile(
     rf"{_DATABASES.pattern}|(identity|catching-up|swap)([.]new)?|promises|snapshot-(in|out)|{UNFINISHED_RESTORE}"
     r"|identity-in-state|(removed|damaged)-[0-9]{8}-[0-9-]+"
 )
 """Names of all files that hold a member's data. The pattern must also be valid for `grep -E`."""
 
-MAY_BE_THERE: Final = re.compile(
-    rf"{_FROM_OTHERS.pattern}|{OF_MEMBER.pattern}|LOCK|auto-tls|identity.*|(removed|damaged|reset)-.*"
+ALLOWED_NAMES: Final = re.compile(
+    rf"{_IGNORED_NAMES.pattern}|{MEMBER_FILE_NAMES.pattern}|LOCK|auto-tls|identity.*|(removed|damaged|reset)-.*"
 )
 """Names allowed in a directory that has no identity. Releases 0.5.0 and 0.6.0 kept reset data in reset-*."""
 
-_MADE_HERE: Final = re.compile(rf"{OF_MEMBER.pattern}|LOCK|auto-tls|(has-)?member|(reset|etcd)-[0-9]{{8}}-[0-9-]+")
+_CREATED_NAMES: Final = re.compile(
+    rf"{MEMBER_FILE_NAMES.pattern}|LOCK|auto-tls|(has-)?member|(reset|etcd)-[0-9]{{8}}-[0-9-]+"
+)
 """Names of the files and directories that a node or a command creates."""
 
 
@@ -94,7 +96,7 @@ def is_half_moved(root: Path) -> bool:
 
 def member_files(store: Path) -> list[Path]:
     """Return the files and directories with a member's data, the identity last."""
-    paths = [each for each in store.iterdir() if OF_MEMBER.fullmatch(each.name)] if store.is_dir() else []
+    paths = [each for each in store.iterdir() if MEMBER_FILE_NAMES.fullmatch(each.name)] if store.is_dir() else []
     return sorted(paths, key=lambda path: (path.name == "identity", path.name))
 
 
@@ -105,7 +107,7 @@ def has_member_files(root: Path) -> bool:
 
 def contents(path: Path) -> list[Path]:
     """Return the entries in `path`, if it exists, except hidden files and lost+found. Raises `OSError`."""
-    return [each for each in path.iterdir() if not _FROM_OTHERS.fullmatch(each.name)] if path.exists() else []
+    return [each for each in path.iterdir() if not _IGNORED_NAMES.fullmatch(each.name)] if path.exists() else []
 
 
 def old_data_in(path: Path) -> str:
@@ -123,4 +125,4 @@ def give_to_owner(root: Path, layout: str = FLAT) -> None:
     if layout == NESTED:
         # If member/ is a volume or a symlink, it can have a different owner.
         give_to_owner_of(root / "member", (each for each in root.glob("member/*") if each.name != "lost+found"))
-    give_to_owner_of(root, (each for each in root.glob("*") if _MADE_HERE.fullmatch(each.name)))
+    give_to_owner_of(root, (each for each in root.glob("*") if _CREATED_NAMES.fullmatch(each.name)))

@@ -24,13 +24,13 @@ from meteora.observability.logs import get_logger
 from meteora.storage import etcd_files
 from meteora.storage.directory_checks import refuse_unfinished_reset, refuse_unfinished_restore, two_stores_error
 from meteora.storage.directory_lock import LOCK, DirectoryLock, directory_errors
-from meteora.storage.etcd_files import BARS, LOG, MEMBER
+from meteora.storage.etcd_files import GUARD_FILES, LOG, MEMBER
 from meteora.storage.identity import identity_or_unknown
 from meteora.storage.layout import (
     AUTO_TLS,
     FLAT,
+    MEMBER_FILE_NAMES,
     NESTED,
-    OF_MEMBER,
     STAMP,
     give_to_owner,
     is_half_moved,
@@ -44,9 +44,9 @@ _IMPOSSIBLE: Final = frozenset(
 """Errors after which a step has had no effect. Causes: mounts, overlayfs, relative links, a full disk, permissions."""
 
 _COPY_IN: Final = (
-    f"names=$(command ls | command grep -xE '{OF_MEMBER.pattern}|{AUTO_TLS}') && "
+    f"names=$(command ls | command grep -xE '{MEMBER_FILE_NAMES.pattern}|{AUTO_TLS}') && "
     f"rm -rf {NESTED}.new && mkdir {NESTED}.new && "
-    f"cp -aL $names {NESTED}.new && cp {LOG}/{BARS[FLAT]} {LOG}/{BARS[NESTED]} && sync && "
+    f"cp -aL $names {NESTED}.new && cp {LOG}/{GUARD_FILES[FLAT]} {LOG}/{GUARD_FILES[NESTED]} && sync && "
     f"mv -T {NESTED}.new {NESTED} && sync && rm -r $names"
 )
 _COPY_OUT: Final = f"cp -aL {NESTED}/* . && sync && mv -T {NESTED} {NESTED}.old && rm -r {NESTED}.old"
@@ -75,7 +75,7 @@ def nest_store(name: Path) -> None:
                 if _is_nested(root):
                     # A killed process may have left its last rename without an fsync.
                     sync_directory(root / NESTED)
-                    etcd_files.rename_bar(root, NESTED)  # After a manual move.
+                    etcd_files.rename_guard_file(root, NESTED)  # After a manual move.
                     etcd_files.forget_member(root)
                     (root / LOCK).unlink()
             finally:
@@ -94,7 +94,7 @@ def flatten_store(name: Path) -> None:
                     "migration"
                 )
             _move_out(root)
-            etcd_files.bar(root, None, FLAT)
+            etcd_files.write_guard_file(root, None, FLAT)
         except OSError as error:
             if error.errno not in (errno.EXDEV, errno.EBUSY, errno.ELOOP):
                 raise
@@ -140,7 +140,7 @@ def _migrate(lock: DirectoryLock) -> None:
         if isinstance(error, SyncFailed) or error.errno not in _IMPOSSIBLE:
             raise
         _move_out(root)
-        etcd_files.rename_bar(root, FLAT)
+        etcd_files.rename_guard_file(root, FLAT)
         remedy = f"stop the node, {_remedy(lock.name, error, _COPY_IN)}, and start it again"
         _warn_of_flat_store(f"{error.filename or root / MEMBER}: {error.strerror}", remedy)
     else:
@@ -152,7 +152,7 @@ def _move_in(root: Path) -> None:
     with _lock_store(root):
         if etcd_files.is_taken_over(root):
             etcd_files.write_mark(root)
-        etcd_files.bar(root, None, NESTED)
+        etcd_files.write_guard_file(root, None, NESTED)
         _move_all(root.glob(f"etcd-{STAMP}"), root / MEMBER)
         _move_all([*root.glob(AUTO_TLS), *member_files(root)], root / NESTED)
 

@@ -35,7 +35,7 @@ _EVENT_AT: Final = _REQUEST_AT + 64
 _PWRITE: Final = 1
 _FDSYNC: Final = 3
 _NOWAIT: Final = 8
-_TELL_EVENTFD: Final = 1
+_FLAG_RESFD: Final = 1
 
 
 class LinuxAio:
@@ -79,7 +79,7 @@ class LinuxAio:
     def _begin(self, operation: int, flags: int, descriptor: int, address: int, offset: int) -> None:
         self._number += 1
         self._memory[_REQUEST_AT:_EVENT_AT] = _REQUEST.pack(
-            self._number, flags, operation, descriptor, address, self._size_bytes, offset, _TELL_EVENTFD, self.eventfd
+            self._number, flags, operation, descriptor, address, self._size_bytes, offset, _FLAG_RESFD, self.eventfd
         )
         _check(self._call(*self._submit))
 

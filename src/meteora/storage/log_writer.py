@@ -67,7 +67,7 @@ class LogWriter:
         """Persist `entries` as the log's tail and `state` as its hard state, with one fsync per segment."""
         self._refuse_after_failure()
         await self._disk.run(self._write_all, list(self._frames(entries, state)))
-        self._make_ahead()
+        self._start_preallocation()
 
     def begin_persist(self, entries: Sequence[Entry], state: HardState, done: Ended) -> bool:
         """Start persisting entries that fit in one write, and call `done` on completion.
@@ -89,7 +89,7 @@ class LogWriter:
             except StorageError as failure:
                 error = failure
         done(error)
-        self._make_ahead()
+        self._start_preallocation()
 
     async def persist_base(self, base: Base, is_here: bool, state: HardState, state_directory: str | None) -> None:
         """Persist a new base and hard state. If `base` is in the log (`is_here`), keep the entries after it."""
@@ -134,12 +134,12 @@ class LogWriter:
         self._segments.note_synced()
         self.watermark.advance(self._segments.write_number)
 
-    def _make_ahead(self) -> None:
+    def _start_preallocation(self) -> None:
         """Start preallocating the next segment, at most once per segment."""
         number = self._segments.number_without_successor
         if number > self._newest_filled_for and not self._is_closed:
             self._newest_filled_for = number
-            self._file_thread.begin(self._segments.make_ahead, self._note_files)
+            self._file_thread.begin(self._segments.preallocate_segment, self._note_files)
 
     def _note_files(self, error: BaseException | None) -> None:
         # Ignore a full disk: the write that needs the segment tries to create it, and reports any error.

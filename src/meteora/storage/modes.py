@@ -17,7 +17,7 @@ _WITH_DATA: Final = re.compile(r"raft|kv(-[0-9]+)?|snapshot-(in|out)|removed-.*"
 _log = get_logger("storage")
 
 
-def close_to_others(root: Path) -> None:
+def restrict_permissions(root: Path) -> None:
     """Remove all permissions for other users (o-rwx) from a data directory. Log a warning on failure.
 
     Its data subdirectories are restricted too, because a volume's root often has another owner and can't be changed.

@@ -40,7 +40,7 @@ class OpenDirectory:
         os.close(self._descriptor)
 
 
-def nameless_file(directory: Path) -> BinaryIO:
+def anonymous_file(directory: Path) -> BinaryIO:
     """Return a new anonymous file. If the OS doesn't support those, the file briefly has a hidden name."""
     # An open directory's path is a symlink, which `TemporaryFile` doesn't follow as the last path component.
     return TemporaryFile(prefix=".scratch-", dir=f"{directory}/.")

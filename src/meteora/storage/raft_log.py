@@ -175,9 +175,9 @@ class RaftLog:
             state = self._checked(entries, self._hard_state if hard_state is None else hard_state)
             if not entries and state == self._hard_state:
                 return
-            with self._failing_for_good():
+            with self._failing_permanently():
                 await self._writer.persist(entries, state)
-            self._believe(entries, state)
+            self._update_memory(entries, state)
 
     def begin_append(self, entries: Sequence[Entry], hard_state: HardState | None, ended: Ended) -> bool:
         """Start an append without a task. `ended` is called once the entries are durable, or with the error.
@@ -198,13 +198,13 @@ class RaftLog:
                 self._mutex.release()
         return has_begun
 
-    # These two methods avoid `_failing_for_good`, because a context manager is too slow for the hot path.
+    # These two methods avoid `_failing_permanently`, because a context manager is too slow for the hot path.
 
     def _begin_persist(self, entries: Sequence[Entry], state: HardState, done: Ended) -> bool:
         try:
             return self._writer.begin_persist(entries, state, done)
         except BaseException as error:
-            self._fail_for_good(error)
+            self._fail_permanently(error)
             raise
 
     def _end_append(
@@ -212,11 +212,11 @@ class RaftLog:
     ) -> None:
         if error is None:
             try:
-                self._believe(entries, state)
+                self._update_memory(entries, state)
             except BaseException as failure:  # noqa: BLE001  passed to the callback
                 error = failure
         if error is not None:
-            self._fail_for_good(error)
+            self._fail_permanently(error)
         self._mutex.release()
         ended(error)
 
@@ -233,7 +233,7 @@ class RaftLog:
             released = min(self._cache.released_index, self.last_index())
             ensure(index <= released, f"can't compact at {index}: entries are only applied up to {released}")
             base = Base(index, self._terms.term(index))
-            with self._failing_for_good():
+            with self._failing_permanently():
                 await self._writer.persist_base(base, True, self._hard_state, None)
             self._terms.compact(index)
             self._cache.compact(index)
@@ -251,7 +251,7 @@ class RaftLog:
             base = Base(index, term)
             is_here = self._terms.base_index <= index <= self.last_index() and self._terms.term(index) == term
             state = self._checked_for_reset(base, is_here, self._hard_state if hard_state is None else hard_state)
-            with self._failing_for_good():
+            with self._failing_permanently():
                 await self._writer.persist_base(base, is_here, state, state_directory)
             self._hard_state = state
             if is_here:
@@ -264,15 +264,15 @@ class RaftLog:
         self._writer.free()
 
     @contextmanager
-    def _failing_for_good(self) -> Iterator[None]:
+    def _failing_permanently(self) -> Iterator[None]:
         """Mark the log as permanently failed if the enclosed write raises or is cancelled."""
         try:
             yield
         except BaseException as error:
-            self._fail_for_good(error)
+            self._fail_permanently(error)
             raise
 
-    def _fail_for_good(self, error: BaseException) -> None:
+    def _fail_permanently(self, error: BaseException) -> None:
         self._failure = error if isinstance(error, StorageError) else _abandoned(self._path, error)
 
     def close(self) -> None:
@@ -318,7 +318,7 @@ class RaftLog:
             ensure(first <= last_index + 1, "a gap: entry {} after {}", first, last_index)
             committed = max(old.commit, self._cache.released_index)
             ensure(first > committed, "entry {} can't be replaced: {} is committed", first, committed)
-            self._ensure_a_run(entries, self._terms.term(first - 1), state.term)
+            self._ensure_contiguous(entries, self._terms.term(first - 1), state.term)
             last_index = entries[-1].index
         # The core may learn of a commit before the entries are stored. On disk, commit never exceeds the last index.
         commit = max(old.commit, min(state.commit, last_index))
@@ -334,7 +334,7 @@ class RaftLog:
         ensure(base.term <= state.term, f"snapshot term {base.term} exceeds the current term {state.term}")
         return state._replace(commit=max(state.commit, base.index))
 
-    def _ensure_a_run(self, entries: Sequence[Entry], term: int, newest_term: int) -> None:
+    def _ensure_contiguous(self, entries: Sequence[Entry], term: int, newest_term: int) -> None:
         for index, entry in enumerate(entries, entries[0].index):
             ensure(entry.index == index, "entry {} where {} should be", entry.index, index)
             is_of_term = term <= entry.term <= newest_term
@@ -386,7 +386,7 @@ class RaftLog:
 
     # In-memory updates after a durable write.
 
-    def _believe(self, entries: Sequence[Entry], state: HardState) -> None:
+    def _update_memory(self, entries: Sequence[Entry], state: HardState) -> None:
         self._hard_state = state
         if not entries:
             return

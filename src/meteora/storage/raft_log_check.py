@@ -13,37 +13,37 @@ from meteora.storage.found_log import FoundLog, check_watermark
 from meteora.storage.legacy.earlier_log_check import check_earlier_log
 from meteora.storage.log_frames import Frame, Link, LogState, Malformed, decode_frames, decode_header
 from meteora.storage.rocks import is_database, without_advice
-from meteora.storage.salvage import Tell
+from meteora.storage.salvage import ReportProblem
 from meteora.storage.segment_files import SegmentFolder, has_segments
 
 
-def check_raft_log(path: Path, tell: Tell) -> FoundLog:
+def check_raft_log(path: Path, on_problem: ReportProblem) -> FoundLog:
     """Report any problems in the log in the directory `path`, and return its readable content."""
     if is_database(path):
-        return check_earlier_log(path, tell)
+        return check_earlier_log(path, on_problem)
     found = FoundLog()
     if has_segments(path):
-        _Check(path, tell, found).run()
+        _Check(path, on_problem, found).run()
     else:
-        tell(f"{path}: the raft log is gone")
+        on_problem(f"{path}: the raft log is gone")
     return found
 
 
 class _Check:
     """One pass over a log."""
 
-    def __init__(self, path: Path, tell: Tell, found: FoundLog) -> None:
+    def __init__(self, path: Path, on_problem: ReportProblem, found: FoundLog) -> None:
         self._path = path
         self._folder = SegmentFolder(path, read_only=True)
-        self._tell = tell
+        self._on_problem = on_problem
         self._found = found
         self._link: Link | None = None
         """The link expected in the next segment's header, or None at the start and after a gap."""
         self._last_index = 0
         """Index of the last entry that was read."""
 
-    def _wrong(self, what: str) -> None:
-        self._tell(f"{self._path}: {what}")
+    def _report_problem(self, what: str) -> None:
+        self._on_problem(f"{self._path}: {what}")
 
     def run(self) -> None:
         numbers = self._folder.numbers()
@@ -54,12 +54,12 @@ class _Check:
             try:
                 self._check_segment(number)
             except StorageError as error:
-                self._tell(without_advice(error))
+                self._on_problem(without_advice(error))
         if self._found.state is None:
             self._found.state = LogState()
         self._found.state_directory = self._found.state.state_directory
         self._check_entries(self._found.state)
-        check_watermark(self._path, self._link.number if self._link else 0, self._tell)
+        check_watermark(self._path, self._link.number if self._link else 0, self._on_problem)
 
     def _check_segment(self, number: int) -> None:
         file = self._folder.open(number)
@@ -73,14 +73,14 @@ class _Check:
             return
         if self._link not in (None, before):
             assert self._link is not None
-            self._wrong(f"{before.number} writes were finished, but only {self._link.number} are readable")
+            self._report_problem(f"{before.number} writes were finished, but only {self._link.number} are readable")
         self._link = before
         try:
             for _, frame in decode_frames(before, data):
                 self._link = frame.link
                 self._take(frame)
         except Malformed as error:
-            self._wrong(str(error))
+            self._report_problem(str(error))
 
     def _take(self, frame: Frame) -> None:
         terms = self._found.terms
@@ -89,7 +89,7 @@ class _Check:
             try:
                 entries.append(decode_entry(encoded))
             except CorruptEntry as error:
-                self._wrong(f"write {frame.link.number}: {error}")
+                self._report_problem(f"write {frame.link.number}: {error}")
         if entries:
             for index in range(entries[0].index, self._last_index + 1):
                 terms.pop(index, None)
@@ -105,13 +105,15 @@ class _Check:
             del terms[index]
         if len(terms) < last_index - base.index:
             missing = next(index for index in range(base.index + 1, last_index + 1) if index not in terms)
-            self._wrong(f"entry {missing} is missing: the log has {len(terms)} from {base.index + 1} to {last_index}")
+            self._report_problem(
+                f"entry {missing} is missing: the log has {len(terms)} from {base.index + 1} to {last_index}"
+            )
         if hard_state.commit > last_index:
-            self._wrong(f"entry {hard_state.commit} was committed, but the log ends at {last_index}")
+            self._report_problem(f"entry {hard_state.commit} was committed, but the log ends at {last_index}")
         term = base.term
         for index in sorted(terms):
             if terms[index] < term:
-                self._wrong(f"entry {index}: its term is {terms[index]}, after {term}")
+                self._report_problem(f"entry {index}: its term is {terms[index]}, after {term}")
             term = terms[index]
         if term > hard_state.term:
-            self._wrong(f"the log ends in term {term}, but the current term is {hard_state.term}")
+            self._report_problem(f"the log ends in term {term}, but the current term is {hard_state.term}")

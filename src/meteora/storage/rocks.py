@@ -84,7 +84,7 @@ MERGE_BYTES: Final = 3 * TABLE_BYTES
 nearly full disk.
 """
 
-MAX_UNMERGED_TABLES: Final = 12
+MAX_LEVEL0_TABLES: Final = 12
 """Number of level-0 tables at which compactions must resume. RocksDB delays writes at 20, and stops them at 36."""
 
 MAX_SKIPPED: Final = 100
@@ -517,7 +517,7 @@ class Rocks:
         self._open = True
         self.lost_seconds = 0.0
         """Estimated CPU seconds that finished scans have spent skipping deleted pairs. The owner resets it."""
-        self._are_merges_suspended = False
+        self._are_compactions_suspended = False
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of `key`, or None if it doesn't exist."""
@@ -635,23 +635,23 @@ class Rocks:
             self.write(batch)
         self.view().close()
 
-    def suspend_merges(self) -> None:
-        """Suspend compactions until `resume_merges`, unless writes would soon stall. Call this before each write.
+    def suspend_compactions(self) -> None:
+        """Suspend compactions until `resume_compactions`, unless writes would soon stall. Call this before each write.
 
         This removes the compaction thread, which all databases in the process share. RocksDB's option for this would be
         persisted, with fsyncs under the GIL, and would also lift the limit on level-0 tables.
         """
         unmerged = self.property_value("num-files-at-level0") or 0
-        if unmerged >= MAX_UNMERGED_TABLES or self.write_delay_seconds(1):
-            self.resume_merges()
-        elif not self._are_merges_suspended:
-            self._are_merges_suspended = True
+        if unmerged >= MAX_LEVEL0_TABLES or self.write_delay_seconds(1):
+            self.resume_compactions()
+        elif not self._are_compactions_suspended:
+            self._are_compactions_suspended = True
             Env().set_low_priority_background_threads(0)
 
-    def resume_merges(self) -> None:
+    def resume_compactions(self) -> None:
         """Resume compactions. This does no disk I/O, and can't fail."""
-        if self._are_merges_suspended:
-            self._are_merges_suspended = False
+        if self._are_compactions_suspended:
+            self._are_compactions_suspended = False
             Env().set_low_priority_background_threads(1)
 
     def stored_bytes(self) -> int:

@@ -30,20 +30,20 @@ _NOT_LINKED: Final = ("LOG", "LOCK", "rocksdict-config")
 SHARED_MEMORY: Final = Path("/dev/shm")
 """An in-memory directory that is available in Linux containers."""
 
-Tell = Callable[[str], None]
+ReportProblem = Callable[[str], None]
 """A callback that receives one line describing a problem and its location."""
 
 
 class Salvage:
     """The readable part of one database."""
 
-    def __init__(self, path: Path, links: Path, database: Rocks, tell: Tell) -> None:
+    def __init__(self, path: Path, links: Path, database: Rocks, on_problem: ReportProblem) -> None:
         """Use `salvaged`."""
         self._path = path
         self._links = links
         self._database = database
-        self._tell = tell
-        self._told: set[str] = set()
+        self._on_problem = on_problem
+        self._reported: set[str] = set()
         self.has_gaps = False
         """Whether any data was skipped. If so, records that appear to be missing may exist."""
 
@@ -74,13 +74,13 @@ class Salvage:
     def _note(self, error: StorageError) -> None:
         self.has_gaps = True
         text = _plain(error, self._links, self._path)
-        if text not in self._told:
-            self._told.add(text)
-            self._tell(text)
+        if text not in self._reported:
+            self._reported.add(text)
+            self._on_problem(text)
 
 
 @contextmanager
-def salvaged(path: Path, profile: Profile, tell: Tell) -> Iterator[Salvage | None]:
+def salvaged(path: Path, profile: Profile, on_problem: ReportProblem) -> Iterator[Salvage | None]:
     """Yield the readable part of the database at `path`. If it can't be opened, report that and yield None."""
     with _temporary_folder() as folder:
         links = Path(folder)
@@ -90,11 +90,11 @@ def salvaged(path: Path, profile: Profile, tell: Tell) -> Iterator[Salvage | Non
                     (links / file.name).symlink_to(file.absolute())
             database = Rocks(links, profile, read_only=True)
         except (StorageError, OSError) as error:
-            tell(_plain(error, links, path))
+            on_problem(_plain(error, links, path))
             yield None
             return
         try:
-            yield Salvage(path, links, database, tell)
+            yield Salvage(path, links, database, on_problem)
         finally:
             database.close()
 

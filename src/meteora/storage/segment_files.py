@@ -110,7 +110,7 @@ class SegmentFolder:
         self.path = path
         self._read_only = read_only
         self._filled = path / "zeros.new"
-        self._fills_no_more = threading.Event()
+        self._filling_stopped = threading.Event()
 
     def numbers(self) -> list[int]:
         """Return the numbers of all segments, ascending. Raises `DiskFailure`."""
@@ -145,7 +145,7 @@ class SegmentFolder:
                     file.write(_ZEROS)
                     file.flush()
                     _begin_writeback(file.fileno(), offset)
-                    if self._fills_no_more.wait(FILL_PAUSE_SECONDS):
+                    if self._filling_stopped.wait(FILL_PAUSE_SECONDS):
                         return False
                 os.fsync(file.fileno())
             is_filled = True
@@ -156,7 +156,7 @@ class SegmentFolder:
 
     def stop_filling(self) -> None:
         """Make current and future `fill` calls return early. Thread-safe."""
-        self._fills_no_more.set()
+        self._filling_stopped.set()
 
     def adopt(self, number: int) -> SegmentFile:
         """Durably rename the zero-filled file to segment `number`, and open it. Raises `DiskFailure`."""

@@ -60,7 +60,7 @@ _new: Final = tuple.__new__
 class Segments:
     """The frames of one log.
 
-    Not thread-safe: only `make_ahead`, `stop_filling` and `free` may run concurrently with other methods.
+    Not thread-safe: only `preallocate_segment`, `stop_filling` and `free` may run concurrently with other methods.
     """
 
     def __init__(self, folder: SegmentFolder, opening: int, segment_bytes: int = SEGMENT_BYTES) -> None:
@@ -200,7 +200,7 @@ class Segments:
         Raises `DiskFull` or `DiskFailure`.
         """
         if self._newest:
-            self._write_again(durable_number)
+            self._rewrite_tail(durable_number)
         self.note_synced()
         self._tidy()
         self.free(self.unneeded())
@@ -211,7 +211,7 @@ class Segments:
         elif not self._ahead:
             self._make(self._next_bytes)
 
-    def _write_again(self, durable_number: int) -> None:
+    def _rewrite_tail(self, durable_number: int) -> None:
         """Rewrite and fsync the newest segment's frames after `durable_number`.
 
         After a failed fsync, the page cache may hold pages marked clean that never reached the disk. If the segment has
@@ -304,7 +304,7 @@ class Segments:
         is_due = 2 * self._end > min(self.newest.size_bytes, FIRST_SEGMENT_BYTES)
         return self._newest if is_due and not self._ahead else 0
 
-    def make_ahead(self) -> None:
+    def preallocate_segment(self) -> None:
         """Preallocate a spare segment unless one exists. Slow and blocking. Raises `DiskFull` or `DiskFailure`."""
         # Calls queue up when writes outpace preallocation.
         if self._ahead or not self._folder.fill(self._next_bytes):
@@ -316,7 +316,7 @@ class Segments:
             self._last_ahead += 1
 
     def stop_filling(self) -> None:
-        """Abort current and future `make_ahead` calls, because the log is closing."""
+        """Abort current and future `preallocate_segment` calls, because the log is closing."""
         self._folder.stop_filling()
 
     def make_space(self, needed_bytes: int) -> None:

@@ -159,7 +159,7 @@ class TablesWriter:
         """Write all pairs, which must be sorted. Raises `Abandoned`, `DiskFull` or `DiskFailure`."""
         remaining = iter(pairs)
         for first in remaining:
-            refuse_without_room(self._directory, TABLE_BYTES)
+            require_free_space(self._directory, TABLE_BYTES)
             path = table_path(self._directory, len(self.tables))
             writer = self._new_table(path)
             try:
@@ -237,7 +237,7 @@ def remove(directory: Path) -> None:
             shutil.rmtree(directory)
 
 
-def refuse_without_room(directory: Path, wanted_bytes: int) -> None:
+def require_free_space(directory: Path, wanted_bytes: int) -> None:
     """Raise `DiskFull` unless `wanted_bytes` plus the reserve are free. May raise `DiskFailure`."""
     with disk_errors(directory):
         total_bytes, _, free_bytes = shutil.disk_usage(directory)

@@ -28,7 +28,7 @@ from meteora.storage.snapshot_files import (
     make_empty,
     new_digest,
     read_manifest,
-    refuse_without_room,
+    require_free_space,
     table_path,
     write_manifest,
 )
@@ -171,7 +171,7 @@ class SnapshotReceiver:
         is_known = found is not None and found.snapshot_id == manifest.snapshot_id
         with disk_errors(self._directory):
             here_bytes = sum(file.stat().st_size for file in self._directory.glob("*"))
-        refuse_without_room(self._directory.parent, manifest.size_bytes - here_bytes)
+        require_free_space(self._directory.parent, manifest.size_bytes - here_bytes)
         first = self._position.table_number if is_known and self._verified == manifest else 0
         self._verified = None
         if not is_known:

@@ -53,7 +53,7 @@ class Answers:
     def check(self, request: Request, response: Response, known_revision: int) -> None:
         """Check a response. `known_revision` is the latest revision at the time of the request."""
         revision, is_write = response.header.revision, _has_changed(response)
-        if may_be_old(request):
+        if may_be_stale(request):
             known_revision = 0
         if not known_revision + is_write <= revision <= self._replay.revision:
             self._fail(
@@ -161,7 +161,7 @@ def _answer_in(operation: rpc_pb2.ResponseOp) -> Response:
     return answer
 
 
-def may_be_old(request: Request) -> bool:
+def may_be_stale(request: Request) -> bool:
     """Return whether the response may be stale, because the request consists only of serializable ranges."""
     return {isinstance(each, rpc_pb2.RangeRequest) and each.serializable for each in _flattened(request)} == {True}
 

@@ -17,7 +17,7 @@ from meteora.rpc.host import Driver, FastHandler, Parts, each_message
 from meteora.server.access.administration import Administration
 from meteora.server.access.logins import Logins
 from meteora.server.access.passwords import Passwords
-from meteora.server.leader_line import LeaderLine
+from meteora.server.leader_connection import LeaderConnection
 from meteora.server.leases import answer_as_leader
 from meteora.server.requests.gate import Gate
 from meteora.server.services.registration import Backend, Port, Services
@@ -75,7 +75,7 @@ class _CheapHasher(PasswordHasher):
 def _administration(machine: Machine, node: Node, cluster: Cluster) -> Administration:
     passwords = Passwords()
     passwords._hasher = _CheapHasher()  # noqa: SLF001  nodes deliberately have no option for weak hashes
-    line = LeaderLine(SimulatedDialler(machine), lambda: "")
+    line = LeaderConnection(SimulatedDialler(machine), lambda: "")
     administration = Administration(node, passwords, token_ttl_seconds=cluster.conditions.token_seconds, line=line)
     administration.logins = Logins(cluster.loop.time)
     return administration

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeVar, cast
 from meteora.client import AsyncClient
 from meteora.client.aio.batching import BatchingCalls
 from meteora.client.core.login import Login
-from meteora.client.core.messages import made, reply_of
+from meteora.client.core.messages import reply_of, try_encode
 from meteora.client.core.methods import Method, ReplyT, RequestT
 from meteora.client.core.outcome import AttemptOutcome, Failure, failure_of
 from meteora.client.core.request_ids import RequestIds
@@ -97,7 +97,7 @@ class SimulatedPool(AsyncPool):
         self._process = process
 
     def _metadata(self, method: Method[Any, Any], headers: Sequence[Header]) -> Metadata:
-        if method.names_cluster and self._cluster_id():
+        if method.sends_cluster_id and self._cluster_id():
             headers = (*headers, (b"meteora-cluster", b"%016x" % self._cluster_id()))
         return [*((key.decode(), value.decode()) for key, value in headers), *(self._login.metadata or ())]
 
@@ -113,7 +113,7 @@ class SimulatedPool(AsyncPool):
         etcd_id: int = 0,  # noqa: ARG002  no machine runs etcd
     ) -> ReplyT | Failure:
         """Send a unary request like the real pool, but without retransmitting lost packets."""
-        message = made(lambda: request().SerializeToString())
+        message = try_encode(lambda: request().SerializeToString())
         if isinstance(message, Failure):
             return message
         result = await self._call(
@@ -193,7 +193,7 @@ class SimulatedPool(AsyncPool):
         return next(each for each in (*rivals, *cluster.machines.values()) if each.kv_address == endpoint)
 
 
-class _Way:
+class _Direction:
     """One direction of a connection."""
 
     def __init__(self, cluster: Cluster, sender: str, receiver: str, process: Process) -> None:
@@ -230,8 +230,8 @@ class _Stream:
         assert machine.process is not None
         self._apis = apis
         self._loop = apis.cluster.loop
-        self._out = _Way(apis.cluster, process.name, machine.raft_address, machine.process)
-        self._back = _Way(apis.cluster, machine.raft_address, process.name, process)
+        self._out = _Direction(apis.cluster, process.name, machine.raft_address, machine.process)
+        self._back = _Direction(apis.cluster, machine.raft_address, process.name, process)
         self._requests: asyncio.Queue[bytes] = asyncio.Queue()
         self._window = asyncio.Semaphore(UNREAD_MESSAGES)
         self._received: deque[bytes] = deque()
@@ -295,7 +295,7 @@ class _Stream:
             self.is_over, self._failure = True, failure
             self._on_progress()
 
-    def tell(self, on_progress: Callable[[], object]) -> None:
+    def set_listener(self, on_progress: Callable[[], object]) -> None:
         """Set the progress callback. This method and the next four implement `ClientCall`."""
         self._on_progress = on_progress
 

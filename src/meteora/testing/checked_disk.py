@@ -108,7 +108,7 @@ class CheckedStateMachine(StateMachine):
         self._machine = machine
         self._cluster = cluster
         super().__init__(_SimulatedStateDatabase(machine, cluster, path))
-        cluster.invariants.goes_on_from(machine, self.applied_index)
+        cluster.invariants.resumes_from(machine, self.applied_index)
         cluster.invariants.has_state(machine, self.applied_index, self.database.rocks.digest)
 
     def _begin_with(self, state: State) -> None:
@@ -139,6 +139,6 @@ class CheckedStateMachine(StateMachine):
         """Check the invariants, then switch to a snapshot's state."""
         assert isinstance(state.database, SimulatedDatabase)
         self._cluster.installs(self._machine, state, self.applied_index)
-        self._cluster.invariants.goes_on_from(self._machine, state.index)
+        self._cluster.invariants.resumes_from(self._machine, state.index)
         self._cluster.invariants.has_state(self._machine, state.index, state.database.digest)
         await super().adopt(state)

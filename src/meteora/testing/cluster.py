@@ -76,7 +76,7 @@ class Directory:
         """The cluster id; 0 until the node has bootstrapped or joined a cluster."""
         self.is_removed = False
         self.is_copy = False
-        self.is_of_new_cluster = False
+        self.is_from_new_cluster = False
         """Whether its node has `--initial-cluster-state new`."""
         self.auto_replace = False
         """Whether the node has `--auto-replace`. Cleared once the node has replaced its old instance."""
@@ -99,14 +99,14 @@ class Machine:
         self.disks = [self.disk]
         """All disks that the machine has used. Acknowledgements from an old disk may still be in flight."""
         self.process: Process | None = None
-        self._is_told_to_stop = False
+        self._is_stop_requested = False
         self.node: Node | None = None
         self.newcomer: Newcomer | None = None
         """The service on the Raft port while the node has no cluster and is discovering its peers."""
         self._membership: Membership
         self.log: Log
         self._core: Raft
-        self._looked_at: tuple[object, ...] = ()
+        self._checked_at: tuple[object, ...] = ()
         """The Raft state at the last invariant check."""
         self.state_machine: CheckedStateMachine
         self._stop: asyncio.Future[None]
@@ -120,7 +120,7 @@ class Machine:
         self._limits = self._draw_limits()
         self.peers_to_ask: Sequence[str] = ()
         """The peer addresses that the node was last started with."""
-        self.is_told_nothing = False
+        self.starts_without_peers = False
         """Whether the node starts without peer addresses (`-p` or `--initial-cluster`)."""
         self.release = cluster.first_release
         """The release that the machine runs."""
@@ -175,22 +175,22 @@ class Machine:
         return self._core.configuration
 
     @property
-    def is_stranger(self) -> bool:
+    def is_non_member(self) -> bool:
         """Whether the Raft core is still unaware of its admission, and therefore does not vote."""
-        return self._core.is_stranger
+        return self._core.is_non_member
 
     def holders(self, index: int, term: int) -> list[int]:
         """Return the ids of the machines that have made an entry durable."""
         machines = self._cluster.machines.values()
         return [each.node_id for each in machines if any(disk.holds(index, term) for disk in each.disks)]
 
-    def _look(self) -> None:
+    def _check_invariants(self) -> None:
         """Check the invariants after a step, if the term, role, commit index or applied index has changed."""
         core = self._core
         state = (core.term, core.role, core.log.committed, core.log.applied)
-        if state != self._looked_at:
-            self._looked_at = state
-            self._cluster.invariants.look_at(self)
+        if state != self._checked_at:
+            self._checked_at = state
+            self._cluster.invariants.check_member(self)
         self._cluster.invariants.raise_violation()
 
     # Final checks
@@ -226,7 +226,7 @@ class Machine:
     @property
     def is_stopping(self) -> bool:
         """Whether a graceful shutdown is in progress."""
-        return self.is_up and self._is_told_to_stop
+        return self.is_up and self._is_stop_requested
 
     @property
     def is_recorded(self) -> bool:
@@ -249,7 +249,7 @@ class Machine:
         if self.directory.is_removed and self.directory.successor is not None:
             self.use(self.directory.successor)
         if self.directory.is_removed:
-            self.directory.is_of_new_cluster = False
+            self.directory.is_from_new_cluster = False
             identity = read_identity(self.disk.root)
             # A node that knows of its removal moves its old state aside itself.
             if identity is None or not identity.removed:
@@ -259,7 +259,7 @@ class Machine:
         has_new = any(machine.release == OWN_RELEASE for machine in cluster.machines.values())
         if cluster.upgrades.random() < cluster.upgrade_rate or (is_newcomer and has_new):
             self.release = OWN_RELEASE
-        self._is_told_to_stop = False
+        self._is_stop_requested = False
         self.process = cluster.loop.new_process(self.name, cluster.random.uniform(0, 1e6), cluster.new_clock_rate())
         cluster.trace(f"{self.name} starts")
         cluster.loop.call_in(self.process, 0.0, NodeProcess(self, cluster, self.process).begin, joins, self._ended)
@@ -345,7 +345,7 @@ class Machine:
     def stop(self) -> None:
         """Request a graceful shutdown, as SIGTERM would."""
         if self.process is not None and self.node is not None and not self._stop.done():
-            self._is_told_to_stop = True
+            self._is_stop_requested = True
             self._cluster.loop.call_in(self.process, 0.0, _settle, self._stop, self._stop.set_result, None)
 
     # Methods that run in the machine's process
@@ -372,8 +372,8 @@ class Machine:
         self.log = self._core.log
         self.node = node
         self._cluster.invariants.restarted(self)
-        self._looked_at = ()
-        self.process.after_step = self._look
+        self._checked_at = ()
+        self.process.after_step = self._check_invariants
         return self._stop
 
     def stall_seconds(self) -> float:
@@ -403,7 +403,7 @@ class Machine:
     async def change_roles(self, change: ConfChange) -> None:
         """Change several roles at once, which no API offers. Do nothing if one of the members was removed."""
         node, deadline = self._serving(), asyncio.get_running_loop().time() + CHANGE_SECONDS
-        await node.membership_changes.wait_for_others(deadline)
+        await node.membership_changes.wait_for_pending_change(deadline)
         if all(each.node_id in node.members.by_id for each in change.changes):
             await node.membership_changes.make(change, deadline)
 
@@ -463,7 +463,7 @@ class Cluster:
         """The cluster id; 0 until a node has bootstrapped the cluster."""
         self.clock_skew = 0.0
         """Maximum deviation of a new process's clock rate from true time, as a fraction."""
-        self.timeout_likeness = 1
+        self.jitter_divisor = 1
         """Divisor of the election timeout jitter. Larger values cause more split votes."""
         self.lease_reads = False
         """Whether all nodes use lease reads, which must tolerate a clock rate error of up to 10%."""
@@ -490,7 +490,7 @@ class Cluster:
         self.machines[machine.node_id] = machine
         return machine
 
-    def another_history(self) -> "Cluster":
+    def new_empty_cluster(self) -> "Cluster":
         """Return a new cluster with the same network, settings and addresses. Its machines are down, without data."""
         other = copy(self)
         other.invariants = Invariants()
@@ -610,7 +610,7 @@ class Cluster:
             self.faults["node stopped by its disk"] += 1
         elif isinstance(error, DirectoryDamaged):
             if not machine.directory.is_copy:
-                self.invariants.fail("a whole directory keeps its promises", f"{machine.name}: {error}")
+                self.invariants.fail("an intact directory is accepted", f"{machine.name}: {error}")
         elif not isinstance(error, ClaimedByOtherCluster):
             raise error
 

@@ -40,7 +40,7 @@ class Conditions:
     value_bytes: int = 100
     """Length of the application's values."""
     disasters: tuple[Disaster, ...] = ()
-    founds_anew: bool = False
+    bootstraps_again: bool = False
     """Whether a voter loses its disk at the end of the run and bootstraps a second cluster."""
 
     @property
@@ -60,5 +60,5 @@ class Conditions:
             history_seconds=random.choice([0.0, 0.0, 1.0, 5.0]),
             value_bytes=random.choice([900, 5_000, 30_000, 200_000]),
             disasters=tuple(random.choices(list(Disaster), k=random.choice([0, 0, 0, 1, 2]))),
-            founds_anew=random.random() < 0.3,
+            bootstraps_again=random.random() < 0.3,
         )

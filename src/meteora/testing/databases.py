@@ -259,10 +259,10 @@ class SimulatedDatabase(Rocks):
         self._disk.step(of_snapshot=False)
         self._files.dead_bytes = 0
 
-    def suspend_merges(self) -> None:
+    def suspend_compactions(self) -> None:
         """Do nothing, because the model never compacts automatically."""
 
-    def resume_merges(self) -> None:
+    def resume_compactions(self) -> None:
         """Do nothing."""
 
     def write_delay_seconds(self, size_bytes: int) -> float:  # noqa: ARG002  the model ignores the size
@@ -354,19 +354,19 @@ class SimulatedReceiver(SnapshotReceiver):
 
     def __init__(self, directory: Path, thread: DiskThread, disk: Disk) -> None:
         super().__init__(directory, thread)
-        self._platter = disk
+        self._simulated_disk = disk
 
     def _begin(self, manifest: Manifest) -> None:
-        self._platter.write_file()
+        self._simulated_disk.write_file()
         super()._begin(manifest)
-        self._platter.step()
+        self._simulated_disk.step()
 
     def _write(self, data: bytes, manifest: Manifest) -> None:
-        self._platter.write_file()
+        self._simulated_disk.write_file()
         super()._write(data, manifest)
-        self._platter.step()
+        self._simulated_disk.step()
 
     def _finish_table(self, path: Path, number: int, digest: str) -> None:
-        self._platter.step()
-        self._platter.fail_flush_if_due()
+        self._simulated_disk.step()
+        self._simulated_disk.fail_flush_if_due()
         super()._finish_table(path, number, digest)

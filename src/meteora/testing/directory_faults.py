@@ -52,7 +52,7 @@ class DirectoryFaults:
             if machine is None:
                 return
             own, copy = machine.directory, machine.copy_directory()
-            if not await self._until(lambda: self._all_know_more(machine, copy)) or machine.directory is not own:
+            if not await self._until(lambda: self._is_known_stale(machine, copy)) or machine.directory is not own:
                 return
             machine.kill()
             machine.use(copy)
@@ -90,7 +90,7 @@ class DirectoryFaults:
         others = (each for each in self._cluster.machines.values() if each is not machine)
         return [each for each in others if each.is_up or not each.directory.is_removed]
 
-    def _all_know_more(self, machine: Machine, copy: Directory) -> bool:
+    def _is_known_stale(self, machine: Machine, copy: Directory) -> bool:
         """Return whether each peer has stored that the member has an entry which the copy lacks."""
         known = (read_promises(each.disk.root).get(copy.instance_id, (0, 0, 0)) for each in self._peers(machine))
         return all(committed_index > copy.disk.last_index for _, committed_index, _ in known)
@@ -101,7 +101,7 @@ class DirectoryFaults:
         Stop early if the copy changes, or if a peer appears that does not know the copy is stale.
         """
         copy, last_index = machine.directory, machine.disk.last_index
-        ends_at = self._cluster.loop.now + self._outages.some_seconds()
+        ends_at = self._cluster.loop.now + self._outages.random_duration()
         while self._cluster.loop.now < ends_at and machine.directory is copy and copy.disk.last_index == last_index:
             if any(each.directory not in knowing for each in self._peers(machine)):
                 return
@@ -131,7 +131,7 @@ class DirectoryFaults:
         self._start(machine)
         if is_replaced:
             self._cluster.faults["old directory returns"] += 1
-            await asyncio.sleep(self._outages.some_seconds())
+            await asyncio.sleep(self._outages.random_duration())
             if machine.directory is old:
                 machine.kill()
                 machine.use(new)

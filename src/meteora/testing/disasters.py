@@ -59,9 +59,9 @@ class Disasters:
         outages = Outages(old)
         survivor = outages.any_machine()
         # The survivor falls behind, or appends entries that are never committed.
-        await outages.cut_off(survivor, outages.some_seconds())
+        await outages.cut_off(survivor, outages.random_duration())
         survivor.kill()
-        new = old.another_history()
+        new = old.new_empty_cluster()
         first = new.machines[survivor.node_id]
         is_recovered = disaster is not Disaster.RESTORE and _recover(old, new, first)
         if not is_recovered:
@@ -121,14 +121,16 @@ def _check_kept_revisions(old: Model | None, new: Model | None) -> None:
     for key, pair in new.history[new.revision].items():
         for revision in (pair.create_revision, pair.mod_revision):
             if key not in old.changed_keys.get(revision, (key,)):
-                raise Violation(f"revisions and fences rise: {key!r} keeps {revision}, the revision of another write")
+                raise Violation(
+                    f"revisions and fences increase: {key!r} keeps {revision}, the revision of another write"
+                )
 
 
 def _is_finished(cluster: Cluster, machine: Machine, tool: Callable[[], None]) -> bool:
     """Run a tool, and return whether it completed. The machine crashes during or right after the run."""
     cluster.loop.epoch_seconds += OPERATOR_SECONDS
     machine.disk.mend()
-    machine.disk.lose_power_after(cluster.random.choice([0, cluster.random.randint(1, 50)]), of_snapshots_only=False)
+    machine.disk.lose_power_after(cluster.random.choice([0, cluster.random.randint(1, 50)]), snapshot_steps_only=False)
     try:
         tool()
     except PowerLost:
@@ -151,20 +153,20 @@ def _begin(new: Cluster, first: Machine) -> None:
     oldest = 0 if model is None else model.compacted
     if not highest < oldest < 10**14:
         raise Violation(
-            f"revisions and fences rise: the new cluster starts at {oldest}, and an earlier one reached {highest}"
+            f"revisions and fences increase: the new cluster starts at {oldest}, and an earlier one reached {highest}"
         )
     new.invariants.begin_after(first.disk.base)
     first.start()
 
 
-async def found_anew(cluster: Cluster, lost: Machine) -> None:
+async def bootstrap_second_cluster(cluster: Cluster, lost: Machine) -> None:
     """Bootstrap a second cluster on a member that lost its disk.
 
     The node must stop when its former peers connect, and must stay down after a restart.
     """
     cluster.faults["founds anew"] += 1
     outages = Outages(cluster)
-    rival = cluster.rival = cluster.another_history()
+    rival = cluster.rival = cluster.new_empty_cluster()
     founder = rival.machines[lost.node_id]
     founder.start(joins=False)
     await outages.cut_off(founder, cluster.random.uniform(0, 4))

@@ -160,9 +160,9 @@ class Disk:
 
     # Power
 
-    def lose_power_after(self, steps: int, *, of_snapshots_only: bool) -> None:
+    def lose_power_after(self, steps: int, *, snapshot_steps_only: bool) -> None:
         """Schedule a power loss in `steps` disk steps, optionally counting only snapshot steps. 0 cancels it."""
-        self._steps_left, self._counts_snapshots_only = steps, of_snapshots_only
+        self._steps_left, self._counts_snapshots_only = steps, snapshot_steps_only
 
     def step(self, *, of_snapshot: bool = True) -> None:
         """Mark a possible crash point between durable changes. Raises `PowerLost` if a power loss is due."""
@@ -335,7 +335,7 @@ class Disk:
             files.keep(self._random.choice([0, 0, self._random.randint(0, len(files.unflushed))]))
             files.unflushed.clear()
         if self._random.random() < 0.5:
-            self.spoil_snapshots()
+            self.corrupt_snapshots()
         self.has_failed = self.has_corrupted_read = False
         self._working.clear()
 
@@ -344,14 +344,14 @@ class Disk:
         """Whether the disk has a directory for an incoming or outgoing snapshot."""
         return any((self.root / name).is_dir() for name in (INCOMING, OUTGOING))
 
-    def spoil_snapshots(self) -> None:
+    def corrupt_snapshots(self) -> None:
         """Truncate or corrupt a random subset of the snapshot files."""
         for name in (INCOMING, OUTGOING):
             for path in sorted((self.root / name).glob("*")):
                 if self._random.random() < 0.5:
-                    self._spoil(path)
+                    self._corrupt_file(path)
 
-    def _spoil(self, path: Path) -> None:
+    def _corrupt_file(self, path: Path) -> None:
         content = bytearray(path.read_bytes())
         if content and self._random.random() < 0.5:
             content[self._random.randrange(len(content))] ^= 1 << self._random.randrange(8)
@@ -432,15 +432,15 @@ class SimulatedThread(DiskThread):
 
     async def run(self, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
         """Run the function at a random instant within its simulated duration, and return its result."""
-        answer: T = await self._handed_over(lambda: function(*arguments))
+        answer: T = await self._submit_job(lambda: function(*arguments))
         return answer
 
     def begin(self, function: Callable[[], object], done: Callable[[BaseException | None], object]) -> None:
         """Submit the function like `run`, and call `done` with its exception or None."""
         # Avoid a closure: a traceback would keep it, and thus the whole node, alive after `SimulatedLoop.forget`.
-        self._handed_over(function).add_done_callback(partial(_tell, done))
+        self._submit_job(function).add_done_callback(partial(_tell, done))
 
-    def _handed_over(self, function: Callable[[], Any]) -> "asyncio.Future[Any]":
+    def _submit_job(self, function: Callable[[], Any]) -> "asyncio.Future[Any]":
         if self._is_closed:
             raise RuntimeError("a simulated thread is closed")
         job = _Job(function, asyncio.get_running_loop().create_future())

@@ -19,7 +19,7 @@ from meteora.pb import history_pb2, kv_pb2
 from meteora.pb.etcd import rpc_pb2
 from meteora.state.command import CommandKind
 from meteora.state.users import ROOT
-from meteora.testing.answers import Answers, Request, Response, may_be_old
+from meteora.testing.answers import Answers, Request, Response, may_be_stale
 from meteora.testing.api import Apis
 from meteora.testing.api_clients import SimulatedPool
 from meteora.testing.cluster import Machine
@@ -89,17 +89,17 @@ class EtcdClient:
         self._login = EtcdLogin(self._pool, USER if number % 2 else ROOT)
         self._limited_user = READER if number % 2 else WRITER
         self._limited_login = EtcdLogin(self._pool, self._limited_user)
-        self._is_numbering = self._random.random() < 0.5
+        self._uses_request_ids = self._random.random() < 0.5
         """Whether the client adds request ids to its writes and retries them."""
         self._client_id = self._random.getrandbits(63) + 1
         self._actions = {
             self._write: 4,
-            self._write_plainly: 2,
+            self._write_native: 2,
             self._read: 4,
             self._transact: 8,
             self._use_lease: 2,
             self._compact: 1,
-            self._overstep: 2 if self._cluster.conditions.token_seconds else 0,
+            self._send_forbidden: 2 if self._cluster.conditions.token_seconds else 0,
         }
         """The relative frequency of each action."""
         self._is_stopping = False
@@ -122,7 +122,7 @@ class EtcdClient:
         while not self._is_stopping:
             await asyncio.sleep(self._random.expovariate(1 / self._think_seconds))
             (act,) = self._random.choices(list(self._actions), list(self._actions.values()))
-            await (self._write_plainly if self._cluster.keyspace.model is None else act)()
+            await (self._write_native if self._cluster.keyspace.model is None else act)()
 
     # Requests whose responses are checked against the model
 
@@ -151,7 +151,7 @@ class EtcdClient:
     async def _send(self, request: Any, machine: Machine | None = None) -> Any:
         """Send a request, with retries if it has a request id. Return the response or a `Failure`."""
         self.requests += 1
-        is_repeated = self._is_numbering and not isinstance(request, rpc_pb2.RangeRequest)
+        is_repeated = self._uses_request_ids and not isinstance(request, rpc_pb2.RangeRequest)
         give_up_at = self._cluster.loop.now + is_repeated * RETRY_SECONDS
         name = kv_pb2.RequestId(client_id=self._client_id, sequence=self.requests, first_outstanding=self.requests)
         while True:
@@ -182,11 +182,11 @@ class EtcdClient:
         await self._login.log_in(machine)
         return await send()
 
-    async def _overstep(self) -> None:
+    async def _send_forbidden(self) -> None:
         """Check that a node with auth enabled rejects a request for which the user lacks permission."""
         machine = self._random.choice(list(self._cluster.machines.values()))
         login, request = self._limited_login, forbidden_request(self._random, self._limited_user)
-        is_stale = isinstance(request, rpc_pb2.RangeRequest | rpc_pb2.TxnRequest) and may_be_old(request)
+        is_stale = isinstance(request, rpc_pb2.RangeRequest | rpc_pb2.TxnRequest) and may_be_stale(request)
         if is_stale or machine.node is None or not machine.node.users.is_enabled:
             return
         method, seconds = _METHODS[type(request)], ATTEMPT_SECONDS[1]
@@ -201,7 +201,7 @@ class EtcdClient:
 
     # Requests whose effects are checked through the log
 
-    async def _write_plainly(self) -> None:
+    async def _write_native(self) -> None:
         """Write through Meteora's native API, which also works at feature levels without revisions."""
         put = self._requests.put()
         kind = CommandKind.PUT if self._random.random() < 0.7 else CommandKind.DELETE

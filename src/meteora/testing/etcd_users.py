@@ -40,7 +40,7 @@ class EtcdUsers:
         for watcher in self._watchers:
             watcher.hurry()
 
-    def know_all(self) -> bool:
+    def watchers_are_caught_up(self) -> bool:
         """Return whether all watchers have seen the whole log."""
         return all(watcher.is_complete() for watcher in self._watchers)
 

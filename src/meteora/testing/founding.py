@@ -12,7 +12,7 @@ MAX_START_STEPS: Final = 20
 """Latest disk step for a power loss: roughly the number of steps that a bootstrap or join takes."""
 
 
-async def found_together(cluster: Cluster) -> None:
+async def bootstrap_together(cluster: Cluster) -> None:
     """Start all machines in random order with the same `--initial-cluster`, and wait for a leader."""
     cluster.faults["founded by a list"] += 1
     await asyncio.gather(*(_start(cluster, machine) for machine in cluster.machines.values()))
@@ -20,8 +20,8 @@ async def found_together(cluster: Cluster) -> None:
 
 async def _start(cluster: Cluster, machine: Machine) -> None:
     random, outages = cluster.random, Outages(cluster)
-    machine.directory.is_of_new_cluster = random.random() < 0.5
-    machine.disk.lose_power_after(random.choice([0, random.randint(1, MAX_START_STEPS)]), of_snapshots_only=False)
+    machine.directory.is_from_new_cluster = random.random() < 0.5
+    machine.disk.lose_power_after(random.choice([0, random.randint(1, MAX_START_STEPS)]), snapshot_steps_only=False)
     await asyncio.sleep(random.uniform(0, 1))
     machine.start()
     await outages.cut_off(machine, random.choice([0.0, random.uniform(0, 1)]))

@@ -96,7 +96,7 @@ class Invariants:
     def __init__(self) -> None:
         self.violation: Violation | None = None
         self._leaders: dict[int, str] = {}
-        self._speakers: dict[int, str] = {}
+        self._leader_senders: dict[int, str] = {}
         """The name of the node that sent leader messages in each term."""
         self._votes: dict[tuple[str, int], int] = {}
         self._supporters: dict[tuple[int, int], set[int]] = {}
@@ -161,7 +161,7 @@ class Invariants:
 
     # After every step
 
-    def look_at(self, member: Member) -> None:
+    def check_member(self, member: Member) -> None:
         """Check a node's current state against all earlier observations."""
         log = member.log
         self._ensure(
@@ -189,7 +189,7 @@ class Invariants:
         self._configurations[member.name] = member.configuration
         term = self._terms.get(member.name, 0)
         self._ensure(
-            member.term >= term, "terms never fall", f"{member.name} spoke in term {term}, is in {member.term}"
+            member.term >= term, "terms never decrease", f"{member.name} spoke in term {term}, is in {member.term}"
         )
 
     def _note_configuration(self, member: Member) -> None:
@@ -228,12 +228,12 @@ class Invariants:
         base_index = log.first_index - 1
         self._ensure(
             base_index <= self.committed_index,
-            "committed before it is cut",
+            "committed before compacted",
             f"the log of {member.name} begins after {base_index}, and {self.committed_index} is committed",
         )
         self._ensure(
             not member.is_leader or log.committed <= self.committed_index or log.term(log.committed) == member.term,
-            "only the own term is committed by counting",
+            "only the current term commits by counting",
             f"{member.name}, which leads term {member.term}, commits up to {log.committed}@{log.term(log.committed)}",
         )
         # Entries before the log's base exist only in the state machine.
@@ -286,17 +286,17 @@ class Invariants:
                 "acknowledged means durable",
                 f"{member.name} acknowledges {message.index}, its disk ends at {held}",
             )
-        elif message.kind in _OF_A_LEADER:
-            self._note_speaker(member, message.term)
-        if message.kind in _OF_A_DURABLE_TERM:
+        elif message.kind in _LEADER_KINDS:
+            self._check_leader_message(member, message.term)
+        if message.kind in _DURABLE_TERM_KINDS:
             self._terms[member.name] = max(self._terms.get(member.name, 0), message.term)
 
-    def _note_speaker(self, member: Member, term: int) -> None:
-        speaker = self._speakers.setdefault(term, member.name)
+    def _check_leader_message(self, member: Member, term: int) -> None:
+        speaker = self._leader_senders.setdefault(term, member.name)
         leader = self._leaders.get(term, speaker)
         self._ensure(
             speaker == leader == member.name,
-            "one leader speaks for a term",
+            "one leader sends in a term",
             f"{member.name} sends as the leader of term {term}, but the leader is {leader} and the first sender was "
             f"{speaker}",
         )
@@ -358,14 +358,14 @@ class Invariants:
         durable_index, _ = disk.durable_position(state_directory or disk.state_directory)
         self._ensure(
             base.index <= durable_index,
-            "what is cut off is in the state",
+            "compacted entries are in the state",
             f"{member.name} cuts its log at {base.index}, its state is durable up to {durable_index}",
         )
 
     def _ensure_committed(self, member: Member, index: int, term: int) -> None:
         self._ensure(
             index <= self.committed_index and self._committed[index] == term,
-            "committed before it is cut",
+            "committed before compacted",
             f"{member.name} begins its log after {index}@{term}; {self.committed_index} is committed",
         )
 
@@ -380,7 +380,7 @@ class Invariants:
             f"{member.name} installs a snapshot at {index} over what it has applied, {applied_index}",
         )
 
-    def goes_on_from(self, member: Member, index: int) -> None:
+    def resumes_from(self, member: Member, index: int) -> None:
         """Record the index from which a state machine resumes, after a start or a snapshot."""
         self._positions[member.name] = index
 
@@ -480,9 +480,9 @@ def _has_majorities(configuration: Configuration, node_ids: Collection[int]) -> 
     )
 
 
-_OF_A_LEADER = frozenset({MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT, MessageKind.TIMEOUT_NOW})
+_LEADER_KINDS = frozenset({MessageKind.APPEND, MessageKind.HEARTBEAT, MessageKind.SNAPSHOT, MessageKind.TIMEOUT_NOW})
 
-_OF_A_DURABLE_TERM = frozenset({MessageKind.APPEND_RESPONSE, MessageKind.VOTE, MessageKind.VOTE_RESPONSE})
+_DURABLE_TERM_KINDS = frozenset({MessageKind.APPEND_RESPONSE, MessageKind.VOTE, MessageKind.VOTE_RESPONSE})
 """Message kinds that imply that their term is durable on the sender.
 
 A node may respond to a heartbeat before persisting the term. Even if it then crashes, no other leader can win that

@@ -68,8 +68,8 @@ T = TypeVar("T")
 def lease_story(seconds: float) -> Story:
     """Return the lease scenario with `seconds` of faults."""
 
-    async def tell(cluster: Cluster) -> None:
-        await all_vote(cluster)
+    async def run_story(cluster: Cluster) -> None:
+        await wait_for_all_voters(cluster)
         owners = Owners(cluster)
         # The TTL guarantees allow only for `cluster.clock_skew`.
         faults = [each for each in FAULTS if each != "change clock" or cluster.clock_skew >= CHANGED_CLOCK_SKEW]
@@ -77,9 +77,9 @@ def lease_story(seconds: float) -> Story:
         await asyncio.gather(owners.run(seconds), nemesis.run_for(seconds), _depose(cluster, seconds))
         nemesis.heal()
         timeout_seconds = TIMEOUT_SECONDS + 2 * max(TTLS) / (1 - cluster.clock_skew)
-        await _until(owners.are_forgotten, "the expiry of all leases", cluster, timeout_seconds)
+        await _until(owners.are_all_expired, "the expiry of all leases", cluster, timeout_seconds)
 
-    return Story(tell, machines=3, snapshot_catchup_entries=1)
+    return Story(run_story, machines=3, snapshot_catchup_entries=1)
 
 
 async def _depose(cluster: Cluster, seconds: float) -> None:
@@ -97,7 +97,7 @@ async def _depose(cluster: Cluster, seconds: float) -> None:
         process.set_clock_rate(1.0)
 
 
-async def all_vote(cluster: Cluster) -> None:
+async def wait_for_all_voters(cluster: Cluster) -> None:
     """Wait until all machines are voters."""
     await _until(lambda: len(_voters(cluster)) == len(cluster.machines), "the promotion of all learners", cluster)
 
@@ -136,24 +136,24 @@ class Owners:
         """Grant, renew, abandon and revoke leases for `seconds`."""
         owners = [asyncio.ensure_future(self._own(number)) for number in range(OWNERS)]
         owners.append(asyncio.ensure_future(self._revoke_groups()))
-        asking = asyncio.ensure_future(self._ask_old_leaders())
+        asking = asyncio.ensure_future(self._probe_stale_leaders())
         end = self._cluster.loop.now + seconds
         while self._cluster.loop.now < end:
             await asyncio.sleep(POLL_SECONDS)
-            self._look()
+            self._check_invariant()
         self._is_over = True
         await asyncio.gather(asking, *owners)
 
-    def are_forgotten(self) -> bool:
+    def are_all_expired(self) -> bool:
         """Return whether all machines are running, and none stores a lease or an attached key."""
-        self._look()
+        self._check_invariant()
         prefixes = (LEASES, ATTACHED, LATEST + b"owned")
         machines = self._cluster.running()
         return len(machines) == len(self._cluster.machines) and not any(
             key.startswith(prefixes) for machine in machines for key in machine.state
         )
 
-    def _look(self) -> None:
+    def _check_invariant(self) -> None:
         """Raise `Violation` if a lease has expired early."""
         now = self._cluster.loop.now
         self._promised = {lease: promise for lease, promise in self._promised.items() if promise[1] > now}
@@ -161,9 +161,9 @@ class Owners:
             state = machine.state_machine
             for lease, (granted_at, until) in self._promised.items():
                 if state.applied_index >= granted_at and lease not in state.leases:
-                    raise Violation(f"leases live as promised: {lease} expired {until - now:.3f} s early")
+                    raise Violation(f"leases last their TTL: {lease} expired {until - now:.3f} s early")
 
-    async def _ask_old_leaders(self) -> None:
+    async def _probe_stale_leaders(self) -> None:
         while not self._is_over:
             await asyncio.sleep(ASK_SECONDS)
             if len(self._leaders()) > 1:
@@ -206,7 +206,7 @@ class Owners:
 
     async def _ensure_revoked(self, lease: int) -> None:
         if await self._ask(lambda machine: self._apis.of(machine).leases.renew(lease, _soon(), is_routine=True)):
-            raise Violation(f"revoked leases stay so: {lease} was renewed")
+            raise Violation(f"revoked leases stay revoked: {lease} was renewed")
 
     # Requests
 
@@ -240,7 +240,7 @@ class Owners:
             if ttl_seconds and machine.is_leader and machine.term < newest_term:
                 # An ordinary exception in this process would only look like a lost response.
                 what = f"a leader of term {machine.term} renewed a lease in term {newest_term}"
-                self._cluster.invariants.fail("leases live as promised", what)
+                self._cluster.invariants.fail("leases last their TTL", what)
             return ttl_seconds
 
         ttl_seconds = await self._ask(renew)
@@ -259,7 +259,7 @@ class Owners:
         """Raise `Violation` if a lease that was reported as expired must still exist."""
         _, until = self._promised.get(lease, (0, 0.0))
         if until > self._cluster.loop.now:
-            raise Violation(f"leases live as promised: {lease} was reported as expired too early")
+            raise Violation(f"leases last their TTL: {lease} was reported as expired too early")
 
     async def _ask(self, serve: Callable[[Machine], Awaitable[T]]) -> T | None:
         """Call a machine, preferring a stale leader. Return the result, or None if the call fails."""

@@ -107,7 +107,7 @@ class _Search:
     def after_writes(self, state: _State) -> Iterator[_State]:
         """Yield the state after each possible next write, earliest return first."""
         by_return = sorted(state.pending, key=lambda number: self.known[number].returned_at)
-        writes = {n: _left_by(self.known[n]) for n in by_return if self.known[n].kind is not OperationKind.GET}
+        writes = {n: _value_after(self.known[n]) for n in by_return if self.known[n].kind is not OperationKind.GET}
         rest = tuple(n for n in state.pending if n not in writes or writes[n] in self._read)
         first_of = {value: number for number, value in reversed(writes.items())}
         for number, value in writes.items():
@@ -127,7 +127,7 @@ class _Late:
         self._by_value: dict[Value, list[tuple[int, float]]] = {}
         """For each resulting value, the number and call time of its writes, earliest first."""
         for number, each in enumerate(sorted(late, key=lambda each: each.called_at)):
-            self._by_value.setdefault(_left_by(each), []).append((number, each.called_at))
+            self._by_value.setdefault(_value_after(each), []).append((number, each.called_at))
 
     def find(self, value: Value, used: int, until: float) -> int | None:
         """Return the number of the earliest unused write of `value` called no later than `until`, or None."""
@@ -142,5 +142,5 @@ def _is_late(operation: Operation) -> bool:
     return operation.returned_at == inf
 
 
-def _left_by(write: Operation) -> Value:
+def _value_after(write: Operation) -> Value:
     return None if write.kind is OperationKind.DELETE else write.value

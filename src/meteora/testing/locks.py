@@ -20,7 +20,7 @@ from meteora.testing.client_faults import POLL_SECONDS, break_clients, new_clien
 from meteora.testing.cluster import Cluster, Machine
 from meteora.testing.faults import Nemesis
 from meteora.testing.invariants import Violation
-from meteora.testing.leases import FAULTS, all_vote
+from meteora.testing.leases import FAULTS, wait_for_all_voters
 from meteora.testing.loop import Process
 from meteora.testing.simulation import Story
 
@@ -62,9 +62,9 @@ RULES: Final = {
 def lock_story(seconds: float, kind: Kind = "lock") -> Story:
     """Return a lock scenario with `seconds` of faults."""
 
-    async def tell(cluster: Cluster) -> None:
+    async def run_story(cluster: Cluster) -> None:
         cluster.clock_skew = min(cluster.clock_skew, MAX_SKEW)
-        await all_vote(cluster)
+        await wait_for_all_voters(cluster)
         holders = Holders(cluster, kind)
         await holders.begin()
         nemesis = Nemesis(cluster, [fault for fault in FAULTS if fault != "change clock"], FAULT_SECONDS)
@@ -72,7 +72,7 @@ def lock_story(seconds: float, kind: Kind = "lock") -> Story:
         nemesis.heal()
         await holders.finish()
 
-    return Story(tell, machines=3)
+    return Story(run_story, machines=3)
 
 
 @asynccontextmanager
@@ -125,9 +125,9 @@ class Holders:
 
     async def run(self, seconds: float) -> None:
         """Inject client faults for `seconds`, while checking the number of holders."""
-        await break_clients(self._cluster, [*self._processes, self._observer], seconds, self._look)
+        await break_clients(self._cluster, [*self._processes, self._observer], seconds, self._check_invariant)
 
-    def _look(self) -> None:
+    def _check_invariant(self) -> None:
         certain = [process for process, lock in self._inside.items() if lock.seconds_left]
         if len(certain) <= 1:
             return
@@ -144,7 +144,7 @@ class Holders:
         while not all(task.done() for task in self._tasks):
             if self._cluster.loop.now > end:
                 raise Violation("progress: a client is still waiting for the lock after the faults")
-            self._look()
+            self._check_invariant()
             await asyncio.sleep(POLL_SECONDS)
         await asyncio.gather(*self._tasks)
         await run_client(self._apis, new_client_process(self._cluster, "last"), _put_end)
@@ -207,6 +207,6 @@ class Holders:
                 number, fence = map(int, change.entry.text.split())
                 self._cluster.trace(f"{self._observer.name} sees {number}, fence {fence}")
                 if last_number and number != last_number + 1:
-                    raise Violation(f"a watch tells each change once: {number} after {last_number}")
+                    raise Violation(f"a watch delivers each change once: {number} after {last_number}")
                 if fence < last_fence and self._kind != "semaphore":
                     raise Violation(f"only the holder of a lock writes: fence {fence} after {last_fence}")

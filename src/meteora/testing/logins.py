@@ -29,7 +29,7 @@ WRITER: Final = "write"
 PASSWORD: Final = "simulated"
 CALL_SECONDS: Final = 3.0
 
-LOOK_SECONDS: Final = 0.02
+CHECK_INTERVAL_SECONDS: Final = 0.02
 """Seconds between two reads at a new member."""
 
 
@@ -79,7 +79,7 @@ async def read_at_new_members(apis: Apis) -> None:
                 return
             if not isinstance(result, Failure):
                 machine.cluster.invariants.fail("a new member is closed", f"{name} served an unauthenticated read")
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(CHECK_INTERVAL_SECONDS)
 
     async with asyncio.TaskGroup() as readers:
         while True:
@@ -87,7 +87,7 @@ async def read_at_new_members(apis: Apis) -> None:
                 if machine.name not in known:
                     known.add(machine.name)
                     readers.create_task(read(machine))
-            await asyncio.sleep(LOOK_SECONDS)
+            await asyncio.sleep(CHECK_INTERVAL_SECONDS)
 
 
 async def check_stale_password(apis: Apis) -> None:
@@ -123,4 +123,4 @@ async def check_tokens(apis: Apis) -> None:
         if await is_refused(used):
             raise Violation("a token lives while it is used: a node has refused it")
     if not await is_refused(unused):
-        raise Violation("an unused token ends: a node accepts it after twice its TTL")
+        raise Violation("an unused token expires: a node accepts it after twice its TTL")

@@ -96,7 +96,7 @@ class Process:
 
     def _set_clock(self, local_time: float, rate: float) -> None:
         self._local_base, self._true_base, self.clock_rate = local_time, self._loop.now, rate
-        self._loop.set_timers_again(self)
+        self._loop.reschedule_timers(self)
 
     def wake_up(self, seconds: float) -> None:
         """Resume after a machine suspension of `seconds` of true time, during which the clock was stopped."""
@@ -236,7 +236,7 @@ class SimulatedLoop(AbstractEventLoop):
         else:
             self._ready.append((process, handle))
 
-    def set_timers_again(self, process: Process) -> None:
+    def reschedule_timers(self, process: Process) -> None:
         """Reschedule a process's timers after its clock has changed."""
         self._timers = [
             (process.true_time(handle.when()), number, process, handle)

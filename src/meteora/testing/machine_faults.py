@@ -23,13 +23,13 @@ class MachineFaults:
 
     async def kill(self) -> None:
         """Kill a machine, and restart it later."""
-        await self._outages.kill_for(self._outages.any_machine(), self._outages.some_seconds())
+        await self._outages.kill_for(self._outages.any_machine(), self._outages.random_duration())
 
     async def kill_many(self) -> None:
         """Kill a random number of machines at once, possibly all, and restart them later."""
         machines = list(self._cluster.machines.values())
         chosen = self._random.sample(machines, self._random.randint(1, len(machines)))
-        seconds = self._outages.some_seconds()
+        seconds = self._outages.random_duration()
         await asyncio.gather(*(self._outages.kill_for(machine, seconds) for machine in chosen))
 
     async def kill_while_writing(self) -> None:
@@ -38,13 +38,13 @@ class MachineFaults:
         give_up_at = self._cluster.loop.now + LONGEST_SECONDS
         while machine.is_up and not machine.disk.unsynced and self._cluster.loop.now < give_up_at:  # noqa: ASYNC110  time
             await asyncio.sleep(self._random.uniform(0.0005, 0.005))
-        await self._outages.kill_for(machine, self._outages.some_seconds())
+        await self._outages.kill_for(machine, self._outages.random_duration())
 
     async def restart(self) -> None:
         """Stop a node gracefully, and restart it."""
         machine = self._outages.any_machine()
         machine.stop()
-        await asyncio.sleep(self._outages.some_seconds())
+        await asyncio.sleep(self._outages.random_duration())
         while machine.is_stopping:  # noqa: ASYNC110  time is simulated
             # Otherwise the node could exit after `Nemesis.heal`, and stay down.
             await asyncio.sleep(STOP_POLL_SECONDS)
@@ -56,14 +56,14 @@ class MachineFaults:
         process = self._outages.any_machine().process
         if process is not None:
             process.pause()
-            await asyncio.sleep(self._outages.some_seconds())
+            await asyncio.sleep(self._outages.random_duration())
             process.resume()
 
     async def suspend(self) -> None:
         """Suspend a machine for a while, which also stops its monotonic clock."""
         process = self._outages.any_machine().process
         if process is not None and not process.is_paused:
-            seconds = self._outages.some_seconds()
+            seconds = self._outages.random_duration()
             process.pause()
             await asyncio.sleep(seconds)
             process.wake_up(seconds)
@@ -78,7 +78,7 @@ class MachineFaults:
         """Move a clock forward, as the migration of a virtual machine can."""
         process = self._outages.any_machine().process
         if process is not None:
-            process.jump(self._outages.some_seconds())
+            process.jump(self._outages.random_duration())
 
     async def move(self) -> None:
         """Restart a machine at a new address."""
@@ -93,15 +93,15 @@ class MachineFaults:
     async def lose_power(self) -> None:
         """Schedule a power loss during a disk operation, usually a snapshot operation."""
         machine = self._outages.any_machine()
-        of_snapshots_only = self._random.random() < 0.7
-        machine.disk.lose_power_after(self._random.randint(1, 20), of_snapshots_only=of_snapshots_only)
+        snapshot_steps_only = self._random.random() < 0.7
+        machine.disk.lose_power_after(self._random.randint(1, 20), snapshot_steps_only=snapshot_steps_only)
         await self._outages.bring_back(machine)
 
     async def slow_disk(self) -> None:
         """Slow down a disk's fsyncs for a while."""
         disk = self._outages.any_machine().disk
         disk.sync_seconds = self._random.choice([0.05, 0.5, 3.0, 20.0])
-        await asyncio.sleep(self._outages.some_seconds())
+        await asyncio.sleep(self._outages.random_duration())
         disk.change_speed(self._random.choice([0.0005, USUAL_SYNC_SECONDS, 0.02]))
 
     async def fail_sync(self) -> None:
@@ -121,7 +121,7 @@ class MachineFaults:
 
     async def stall_writes(self) -> None:
         """Stall the writes to a state machine's database for a while."""
-        self._outages.any_machine().stall_until = self._cluster.loop.now + self._outages.some_seconds()
+        self._outages.any_machine().stall_until = self._cluster.loop.now + self._outages.random_duration()
 
     async def corrupt_read(self) -> None:
         """Corrupt the next read from a log or a database."""
@@ -139,5 +139,5 @@ class MachineFaults:
         are_exchanged = len(machines) > 1 and self._random.random() < 0.3
         for machine, address in zip(machines, [*addresses[1:], addresses[0]], strict=True):
             machine.move(address if are_exchanged else "")
-        seconds = self._outages.some_seconds()
+        seconds = self._outages.random_duration()
         await asyncio.gather(*(self._outages.kill_for(machine, seconds) for machine in machines))

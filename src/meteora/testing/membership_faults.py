@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from meteora.pb import raft_pb2
 from meteora.raft.membership import Change, ChangeKind, ConfChange, Transition
 from meteora.testing.cluster import Cluster, Machine
-from meteora.testing.disasters import found_anew
+from meteora.testing.disasters import bootstrap_second_cluster
 from meteora.testing.operators import Operator
 from meteora.testing.outages import Outages
 
@@ -56,16 +56,16 @@ class MembershipFaults:
     async def lose_some(self, voters: Sequence[Machine]) -> None:
         """Destroy the disks of a random minority of the voters, then remove or replace those members."""
         most = (len(voters) - 1) // 2
-        founds_anew = self._cluster.conditions.founds_anew and most > 0
-        lost = self._random.sample(voters, self._random.randint(founds_anew, most))
+        bootstraps_again = self._cluster.conditions.bootstraps_again and most > 0
+        lost = self._random.sample(voters, self._random.randint(bootstraps_again, most))
         leader = self._cluster.leader()
-        if founds_anew and leader is not None and leader not in lost and self._random.random() < 0.5:
+        if bootstraps_again and leader is not None and leader not in lost and self._random.random() < 0.5:
             lost[0] = leader  # The application contacts the leader first.
         for machine in lost:
             self._cluster.faults["lost for good"] += 1
             machine.lose()
-        if founds_anew:
-            await found_anew(self._cluster, lost[0])
+        if bootstraps_again:
+            await bootstrap_second_cluster(self._cluster, lost[0])
         for machine in lost:
             if self._random.random() < 0.3:
                 await self._let_replace(machine)

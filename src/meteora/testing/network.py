@@ -80,7 +80,7 @@ class Network:
         self.loss_rate = 0.0
         self.duplicate_rate = 0.0
         self.reorder_rate = 0.0
-        self.spoil_rate = 0.0
+        self.chunk_corruption_rate = 0.0
         """Probability that a snapshot chunk is corrupted in transit."""
         self.detour_seconds: Callable[[Message], float] = lambda _message: 0.0
         """A function that returns a message's extra delay in seconds."""
@@ -94,7 +94,7 @@ class Network:
         self.cut.clear()
         self.bytes_per_second = None
         self.mean_delay_seconds = 0.002
-        self.loss_rate = self.duplicate_rate = self.reorder_rate = self.spoil_rate = 0.0
+        self.loss_rate = self.duplicate_rate = self.reorder_rate = self.chunk_corruption_rate = 0.0
         self.detour_seconds = lambda _message: 0.0
         self.late_answer_seconds.clear()
 
@@ -122,7 +122,7 @@ class Network:
 
     def spoils(self) -> bool:
         """Decide whether a snapshot chunk is corrupted in transit."""
-        is_spoilt = self.random.random() < self.spoil_rate
+        is_spoilt = self.random.random() < self.chunk_corruption_rate
         self.faults["chunk spoilt"] += is_spoilt
         return is_spoilt
 
@@ -224,18 +224,18 @@ class _Stream:
         self._queue: list[Message] = []
         self._attempt = 0
         self.is_open = self._is_pausing = self._is_closed = False
-        self._is_loss_told = False
+        self._is_loss_reported = False
         self._pause_seconds = FIRST_PAUSE_SECONDS
         self._control, self._bulk = Pipe(network), Pipe(network)
         self._last_arrivals = {self._control: 0.0, self._bulk: 0.0}
-        self._told_refusal: Refusal | None = None
+        self._reported_refusal: Refusal | None = None
         self._endpoint: Endpoint | None = None
         """The endpoint that has accepted this node. The stream breaks when another process has its address."""
         self._dial()
 
     def send(self, packet: list[Message]) -> None:
         if self._is_pausing:
-            self._tell_loss()
+            self._report_unreachable()
         elif self.is_open:
             self._transmit(packet)
         else:
@@ -254,18 +254,18 @@ class _Stream:
     def _dial(self) -> None:
         if self._is_closed:
             return
-        self._is_pausing = self._is_loss_told = False
+        self._is_pausing = self._is_loss_reported = False
         self._attempt += 1
         network, attempt = self._network, self._attempt
         network.loop.call_later(CONNECT_TIMEOUT_SECONDS, self._time_out, attempt)
         if network.passes(self._owner.identity.raft_address, self.address):
-            network.loop.call_in(network.loop.outside, network.delay_seconds(), self._knock, attempt)
+            network.loop.call_in(network.loop.outside, network.delay_seconds(), self._deliver_handshake, attempt)
 
     def _time_out(self, attempt: int) -> None:
         if attempt == self._attempt and not self.is_open:
             self.end(attempt)
 
-    def _knock(self, attempt: int) -> None:
+    def _deliver_handshake(self, attempt: int) -> None:
         """Deliver the handshake to the listener at the address, or fail the attempt if there is none."""
         endpoint = self._network.endpoints.get(self.address)
         if endpoint is None:
@@ -303,7 +303,7 @@ class _Stream:
         is_awaited = attempt == self._attempt and not (self._is_pausing or self._is_closed)
         if is_awaited and self._owner.inbox.welcomed(self._peer, run_id, promises):
             self.is_open = True
-            self._told_refusal = None
+            self._reported_refusal = None
             self._pause_seconds = FIRST_PAUSE_SECONDS
             queue, self._queue = self._queue, []
             if queue:
@@ -311,8 +311,8 @@ class _Stream:
 
     def _refused(self, attempt: int, refusal: Refusal) -> None:
         if attempt == self._attempt and not self._is_closed:
-            if refusal is not self._told_refusal:
-                self._told_refusal = refusal
+            if refusal is not self._reported_refusal:
+                self._reported_refusal = refusal
                 self._owner.inbox.refused(self._peer, refusal, "simulated")
             self.end(attempt)
 
@@ -324,13 +324,13 @@ class _Stream:
         self._queue.clear()
         self._control.clear()
         self._bulk.clear()
-        self._tell_loss()
+        self._report_unreachable()
         self._network.loop.call_later(self._pause_seconds * self._network.random.uniform(0.5, 1), self._dial)
         self._pause_seconds = min(2 * self._pause_seconds, MAX_PAUSE_SECONDS)
 
-    def _tell_loss(self) -> None:
-        if not self._is_loss_told:
-            self._is_loss_told = True
+    def _report_unreachable(self) -> None:
+        if not self._is_loss_reported:
+            self._is_loss_reported = True
             self._network.loop.call_soon(self._owner.inbox.unreachable, self._peer)
 
     # Transmission
@@ -346,7 +346,7 @@ class _Stream:
             self._launch(packet, self._control)
             return
         parts: dict[Pipe, list[Message]] = {}
-        for message in self._send_round(packet):
+        for message in self._send_delayed(packet):
             parts.setdefault(self._bulk if message.kind in BULK_KINDS else self._control, []).append(message)
         for pipe, messages in parts.items():
             size_bytes = sum(entries_bytes(message.entries) for message in messages)
@@ -359,7 +359,7 @@ class _Stream:
             network.faults["duplicated"] += 1
             self._post(packet, min(network.delay_seconds() * 100, MAX_DUPLICATE_SECONDS))
 
-    def _send_round(self, messages: list[Message]) -> list[Message]:
+    def _send_delayed(self, messages: list[Message]) -> list[Message]:
         """Send each message that has an extra delay separately, and return the remaining messages."""
         detours = [self._network.extra_seconds(message) for message in messages]
         if not any(detours):

@@ -18,14 +18,14 @@ class NetworkFaults:
         """Drop the packets from one machine to another for a while."""
         await self._outages.cut(
             {(self._outages.any_machine().raft_address, self._outages.any_machine().raft_address)},
-            self._outages.some_seconds(),
+            self._outages.random_duration(),
         )
 
     async def flap(self) -> None:
         """Take a link down and up repeatedly."""
         pair = (self._outages.any_machine().raft_address, self._outages.any_machine().raft_address)
         pairs = self._random.choice([{pair}, {pair, pair[::-1]}])
-        ends_at = self._cluster.loop.now + self._outages.some_seconds()
+        ends_at = self._cluster.loop.now + self._outages.random_duration()
         while self._cluster.loop.now < ends_at:
             self._cluster.network.cut |= pairs
             await asyncio.sleep(self._random.uniform(0, 0.5))
@@ -35,14 +35,14 @@ class NetworkFaults:
     async def isolate(self) -> None:
         """Drop a machine's incoming peer traffic, its outgoing peer traffic, or both, for a while."""
         out, back = self._outages.ways(self._outages.any_machine())
-        await self._outages.cut(self._random.choice([out, back, out | back]), self._outages.some_seconds())
+        await self._outages.cut(self._random.choice([out, back, out | back]), self._outages.random_duration())
 
     async def split(self) -> None:
         """Partition the cluster into two halves for a while."""
         one_side = set(self._random.sample(self._cluster.addresses(), len(self._cluster.machines) // 2))
         pairs = {(a, b) for a in self._cluster.addresses() for b in self._cluster.addresses()}
         await self._outages.cut(
-            {(a, b) for a, b in pairs if (a in one_side) != (b in one_side)}, self._outages.some_seconds()
+            {(a, b) for a, b in pairs if (a in one_side) != (b in one_side)}, self._outages.random_duration()
         )
 
     async def worsen_network(self) -> None:
@@ -52,7 +52,7 @@ class NetworkFaults:
         network.loss_rate = random.choice([0, 0.01, 0.2])
         network.duplicate_rate = random.choice([0, 0.1])
         network.reorder_rate = random.choice([0, 0.1])
-        network.spoil_rate = random.choice([0, 0, 0.1])
+        network.chunk_corruption_rate = random.choice([0, 0, 0.1])
 
     async def narrow_network(self) -> None:
         """Limit the bandwidth. The lowest limit is slow even for the small values of most runs."""

@@ -10,7 +10,7 @@ from meteora.config import NodeConfig
 from meteora.errors import DataDirectoryError, MeteoraError, StorageError
 from meteora.retention import DEFAULT_HISTORY
 from meteora.server.background import BackgroundTasks, Work
-from meteora.server.local_member import DAMAGES, LocalMember, damage_to_repair
+from meteora.server.local_member import DAMAGES, LocalMember, corruption_to_repair
 from meteora.server.membership.founding import Newcomer
 from meteora.server.start.host import Host
 from meteora.server.start.steps import Start
@@ -64,7 +64,7 @@ class NodeProcess:
             except PowerLost:
                 await self._machine.disk.guarded(self._machine.disk.step)
             except DAMAGES as error:
-                if (damage := damage_to_repair(self._config(joins), error)) is None:
+                if (damage := corruption_to_repair(self._config(joins), error)) is None:
                     raise
 
     async def _serve(self, config: NodeConfig, damage: MeteoraError | None) -> None:
@@ -79,7 +79,7 @@ class NodeProcess:
         await member.run_until(stop)
         if member.failure is not None:
             self._cluster.node_failed(machine, member.failure)
-        if removal := await member.step_back():
+        if removal := await member.prepare_shutdown():
             self._cluster.trace(f"{machine.name} is removed: {removal.value}")
             machine.directory.is_removed = True
         network.endpoints.pop(machine.raft_address, None)
@@ -98,7 +98,7 @@ class NodeProcess:
             await member.open()
         except DataDirectoryError as error:
             if not may_refuse and damage is None:
-                self._cluster.invariants.fail("a whole directory keeps its promises", f"{machine.name}: {error}")
+                self._cluster.invariants.fail("an intact directory is accepted", f"{machine.name}: {error}")
             raise
         finally:
             patience.cancel()
@@ -114,7 +114,7 @@ class NodeProcess:
 
     def _config(self, joins: bool) -> NodeConfig:
         machine, cluster, conditions = self._machine, self._cluster, self._cluster.conditions
-        peers = cluster.addresses() if joins and not machine.is_told_nothing else []
+        peers = cluster.addresses() if joins and not machine.starts_without_peers else []
         running = [each.raft_address for each in cluster.running()]
         has_one_peer = peers and running and machine.is_newcomer and cluster.random.random() < PEER_OPTION_RATE
         host, _, port = machine.kv_address.partition(":")
@@ -126,7 +126,9 @@ class NodeProcess:
             data_directory=machine.disk.root,
             peer_raft_address=cluster.random.choice(running) if has_one_peer else None,
             initial_cluster=() if has_one_peer else tuple(peers),
-            initial_cluster_state="new" if machine.directory.is_of_new_cluster and peers and not has_one_peer else None,
+            initial_cluster_state="new"
+            if machine.directory.is_from_new_cluster and peers and not has_one_peer
+            else None,
             auto_replace=machine.directory.auto_replace,
             lease_reads=cluster.lease_reads,
             snapshot_catchup_entries=cluster.snapshot_catchup_entries,
@@ -143,11 +145,11 @@ class NodeProcess:
             reception=self._reception,
             new_transport=self._new_transport,
             # As with peer certificates: with auth enabled, a node can join without an announcement.
-            has_proven_peers=True,
+            has_authenticated_peers=True,
             release=self._machine.release,
             clock=lambda: process.local_time() + process.suspended_seconds,
             wall_clock=cluster.loop.wall_clock,
-            random_below=lambda bound: cluster.random.randrange(max(1, bound // cluster.timeout_likeness)),
+            random_below=lambda bound: cluster.random.randrange(max(1, bound // cluster.jitter_divisor)),
         )
 
     @asynccontextmanager

@@ -36,7 +36,7 @@ def restore(cluster: Cluster, machine: Machine, backup: bytes) -> None:
             node_id=machine.node_id,
             kv_address=machine.kv_address,
             raft_address=machine.raft_address,
-            tell=lambda _: None,
+            on_progress=lambda _: None,
         )
 
 
@@ -49,7 +49,7 @@ def recover(cluster: Cluster, machine: Machine) -> None:
 class _InstantThread(SimulatedThread):
     """A disk thread that runs each function at once."""
 
-    def _handed_over(self, function: Callable[[], Any]) -> "asyncio.Future[Any]":
+    def _submit_job(self, function: Callable[[], Any]) -> "asyncio.Future[Any]":
         answer = asyncio.get_running_loop().create_future()
         answer.set_result(function())
         return answer
@@ -63,8 +63,8 @@ class _FollowedStateMachine(StateMachine):
         self._sessions.max_sessions = cluster.max_sessions
         self._replay = cluster.keyspace = cluster.keyspace.until(self.applied_index, cluster.invariants.fail)
 
-    def apply(self, entries: Sequence[Entry], *, leaves_long: bool = False, max_seconds: float = inf) -> list[Applied]:
-        results = super().apply(entries, leaves_long=leaves_long, max_seconds=max_seconds)
+    def apply(self, entries: Sequence[Entry], *, defer_long: bool = False, max_seconds: float = inf) -> list[Applied]:
+        results = super().apply(entries, defer_long=defer_long, max_seconds=max_seconds)
         self._replay.follow(entries, results)
         return results
 

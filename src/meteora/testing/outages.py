@@ -15,7 +15,7 @@ class Outages:
         self._cluster = cluster
         self._random = cluster.random
 
-    def some_seconds(self) -> float:
+    def random_duration(self) -> float:
         """Return a random outage duration: often very short, and at most `LONGEST_SECONDS`."""
         return self._random.choice([0.02, 0.5, 1.0]) * self._random.uniform(0, LONGEST_SECONDS)
 
@@ -35,7 +35,7 @@ class Outages:
 
     async def bring_back(self, machine: Machine) -> None:
         """Repair a machine's disk after a random delay, and start the machine if it is down and not removed."""
-        await asyncio.sleep(self.some_seconds())
+        await asyncio.sleep(self.random_duration())
         machine.disk.mend()
         if not machine.is_up and not machine.directory.is_removed:
             machine.start()

@@ -25,7 +25,7 @@ class ReplicationFaults:
         """Kill or partition several leaders in succession, each while it has uncommitted entries."""
         falls: list[asyncio.Task[None]] = []
         for _ in range(self._random.randint(2, 6)):
-            leader = await self._leader_with_news()
+            leader = await self._leader_with_uncommitted()
             if leader is not None:
                 fall = self._random.choice([self._outages.kill_for, self._outages.cut_off])
                 falls.append(asyncio.ensure_future(fall(leader, self._random.uniform(0.2, LONGEST_SECONDS))))
@@ -60,11 +60,11 @@ class ReplicationFaults:
         else:
             self._cluster.network.cut |= out | back
         give_up_at = self._cluster.loop.now + LONGEST_SECONDS
-        while self._cluster.loop.now < give_up_at and not self._has_been_cut(last_index):  # noqa: ASYNC110  time
+        while self._cluster.loop.now < give_up_at and not self._is_compacted_after(last_index):  # noqa: ASYNC110  time
             await asyncio.sleep(self._random.uniform(0.01, 0.2))
         self._cluster.network.cut -= out | back
         if self._random.random() < 0.5:
-            machine.disk.lose_power_after(self._random.randint(1, 30), of_snapshots_only=True)
+            machine.disk.lose_power_after(self._random.randint(1, 30), snapshot_steps_only=True)
         await self._outages.bring_back(machine)
 
     async def break_snapshot(self) -> None:
@@ -103,7 +103,7 @@ class ReplicationFaults:
             await asyncio.sleep(READ_AGAIN_SECONDS)
         await cutting
 
-    async def _leader_with_news(self) -> Machine | None:
+    async def _leader_with_uncommitted(self) -> Machine | None:
         """Wait for a leader with uncommitted entries, and return it. Return None after `LONGEST_SECONDS`."""
         give_up_at = self._cluster.loop.now + LONGEST_SECONDS
         while self._cluster.loop.now < give_up_at:
@@ -113,7 +113,7 @@ class ReplicationFaults:
             await asyncio.sleep(self._random.uniform(0.001, 0.01))
         return None
 
-    def _has_been_cut(self, index: int) -> bool:
+    def _is_compacted_after(self, index: int) -> bool:
         """Return whether the leader has compacted the entry after `index`."""
         leader = self._cluster.leader()
         return leader is not None and leader.log.first_index > index + 1
@@ -122,12 +122,12 @@ class ReplicationFaults:
         """Kill the machine, corrupt its snapshot files, drop its outgoing packets, or transfer leadership."""
         match self._random.randrange(4):
             case 0:
-                await self._outages.kill_for(end, self._outages.some_seconds())
+                await self._outages.kill_for(end, self._outages.random_duration())
             case 1:
-                end.disk.spoil_snapshots()
+                end.disk.corrupt_snapshots()
             case 2:
                 out, _ = self._outages.ways(end)
-                await self._outages.cut(out, self._outages.some_seconds())
+                await self._outages.cut(out, self._outages.random_duration())
             case _:
                 await self._operator.hand_over()
 

@@ -21,13 +21,13 @@ from meteora.testing.api import Apis
 from meteora.testing.api_clients import SimulatedPool
 from meteora.testing.cluster import Cluster, Machine
 from meteora.testing.invariants import Violation
-from meteora.testing.leases import all_vote
+from meteora.testing.leases import wait_for_all_voters
 from meteora.testing.locks import LOCK
 from meteora.testing.logins import PASSWORD, EtcdLogin
 from meteora.testing.outages import Outages
 from meteora.testing.simulation import Story
 
-RULE: Final = "a right that has ended permits no write"
+RULE: Final = "a revoked permission allows no write"
 
 ENDS_OF_LOGIN: Final = ("delete user", "change password", "enable auth")
 ENDS: Final = ("revoke role", "revoke permission", *ENDS_OF_LOGIN)
@@ -51,14 +51,14 @@ SLOW_RATE: Final = 0.01
 def rights_story(seconds: float) -> Story:
     """Return a scenario that revokes a user's access about every `TURN_SECONDS`."""
 
-    async def tell(cluster: Cluster) -> None:
-        await all_vote(cluster)
+    async def run_story(cluster: Cluster) -> None:
+        await wait_for_all_voters(cluster)
         rights = Rights(cluster)
         await rights.begin()
         for _ in range(math.ceil(seconds / TURN_SECONDS)):
             await rights.end_one(Outages(cluster).any_machine, cluster.random.choice(ENDS))
 
-    return Story(tell, machines=3)
+    return Story(run_story, machines=3)
 
 
 class Rights:
@@ -86,7 +86,7 @@ class Rights:
         await asyncio.sleep(SETTLE_SECONDS)
         late = choose_late()
         self._near = cluster.random.choice([each for each in cluster.running() if each is not late])
-        let_return = self._make_late(late)
+        heal_partition = self._make_lagging(late)
         await self._end(end, name)
         if end == "enable auth":
             await self._root.log_in(self._near)
@@ -94,7 +94,7 @@ class Rights:
         if end in ENDS_OF_LOGIN:
             # This lease has no keys, so any authenticated user may revoke it.
             writes.append((LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=-lease)))
-        cluster.loop.call_later(cluster.random.uniform(0.1, 0.5), let_return)
+        cluster.loop.call_later(cluster.random.uniform(0.1, 0.5), heal_partition)
         results = await asyncio.gather(
             *(
                 self._pool.send(machine.kv_address, method, partial(_same, request), CALL_SECONDS, lambda: user.headers)
@@ -124,7 +124,7 @@ class Rights:
             await asyncio.sleep(RESTART_SECONDS)
             send = partial(self._pool.send, machine.kv_address, RANGE, read, CALL_SECONDS)
             if not isinstance(await send(lambda: user.headers), Failure):
-                raise Violation(f"a crash restores no right: {machine.name} serves a read after '{end}'")
+                raise Violation(f"a crash restores no permission: {machine.name} serves a read after '{end}'")
             if end != "enable auth" and isinstance(await send(lambda: self._root.headers), Failure):
                 raise Violation(f"progress: {machine.name} serves no serializable read without a quorum")
             machine.kill()
@@ -134,13 +134,13 @@ class Rights:
         self._turn += 1
         name, lease = f"user{self._turn}", self._turn
         user = EtcdLogin(self._pool, name)
-        await self._give_right(name, lease)
+        await self._grant_access(name, lease)
         if end != "enable auth":
             await self._enable_auth()
             await user.log_in(self._near)
         return name, lease, user
 
-    async def _give_right(self, name: str, lease: int) -> None:
+    async def _grant_access(self, name: str, lease: int) -> None:
         await self._as_root("Auth/RoleAdd", name=name)
         await self._as_root("Auth/RoleGrantPermission", name=name, perm={"permType": "READWRITE", **_keys_of(name)})
         await self._as_root("Auth/UserAdd", name=name, password=PASSWORD)
@@ -166,7 +166,7 @@ class Rights:
             case _:
                 await self._as_root("Auth/AuthEnable")
 
-    def _make_late(self, machine: Machine) -> Callable[[], None]:
+    def _make_lagging(self, machine: Machine) -> Callable[[], None]:
         """Partition a machine, and nearly stop its clock unless lease reads are on. Return an undo function."""
         process, network = machine.process, self._cluster.network
         assert process is not None
@@ -176,11 +176,11 @@ class Rights:
         process.set_clock_rate(1.0 if self._cluster.lease_reads else SLOW_RATE)
         self._cluster.faults["late member"] += 1
 
-        def let_return() -> None:
+        def heal_partition() -> None:
             network.cut -= out | back
             process.set_clock_rate(1.0)
 
-        return let_return
+        return heal_partition
 
     async def _as_root(self, call: str, **fields: Any) -> Any:
         """Return the response to a call of etcd's API, named `SERVICE/METHOD`."""

@@ -72,7 +72,7 @@ def log_unexpected_errors() -> None:
 
 
 def _is_unexpected(record: logging.LogRecord) -> bool:
-    return not record.getMessage().startswith("the data is damaged")
+    return not record.getMessage().startswith("the data is corrupt")
 
 
 def _failure_text(report: Report, seconds: float, story: str) -> str:

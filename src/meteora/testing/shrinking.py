@@ -17,16 +17,16 @@ PRECISION_SECONDS = 0.05
 def shortest(failed: Report, seconds: float, run: Callable[[float], Report]) -> tuple[Report, float]:
     """Bisect for the shortest run that violates the same invariant. Return its report and fault duration."""
     best, best_seconds = failed, _rounded(min(seconds, failed.virtual_seconds))
-    enough_for_nothing = 0.0
+    passing_seconds = 0.0
     for _ in range(ATTEMPTS):
-        if best_seconds - enough_for_nothing < PRECISION_SECONDS:
+        if best_seconds - passing_seconds < PRECISION_SECONDS:
             break
-        tried_seconds = _rounded((enough_for_nothing + best_seconds) / 2)
+        tried_seconds = _rounded((passing_seconds + best_seconds) / 2)
         report = run(tried_seconds)
         if report.invariant == failed.invariant:
             best, best_seconds = report, _rounded(min(tried_seconds, report.virtual_seconds))
         else:
-            enough_for_nothing = tried_seconds
+            passing_seconds = tried_seconds
     return best, best_seconds
 
 

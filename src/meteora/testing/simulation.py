@@ -32,7 +32,7 @@ from meteora.testing.conditions import Conditions, Disaster
 from meteora.testing.disasters import Disasters
 from meteora.testing.etcd_users import EtcdUsers
 from meteora.testing.faults import Nemesis
-from meteora.testing.founding import found_together
+from meteora.testing.founding import bootstrap_together
 from meteora.testing.history import History, OperationKind
 from meteora.testing.invariants import Violation
 from meteora.testing.linearizability import check_history
@@ -140,7 +140,7 @@ class Simulation:
         self._clients: list[Client] = []
         self._etcd_users: EtcdUsers | None = None
         self._batching: BatchingClient | None = None
-        self._stranger: asyncio.Task[None] | None = None
+        self._anonymous_reader: asyncio.Task[None] | None = None
         """The task that sends unauthenticated reads, in a run with auth enabled."""
 
     def run(self) -> Report:
@@ -161,7 +161,7 @@ class Simulation:
             report.failure = failure
         finally:
             self._forget_clients()
-            self._stranger = None
+            self._anonymous_reader = None
             self.cluster.forget()
             self._loop.forget(report.failure)
             gc.unfreeze()
@@ -178,7 +178,7 @@ class Simulation:
         apis, disasters, left_seconds = Apis(self.cluster), Disasters(), self._seconds
         if self.cluster.conditions.token_seconds:
             await run_client(apis, self._loop.outside, enable_auth)
-            self._stranger = asyncio.ensure_future(read_at_new_members(apis))
+            self._anonymous_reader = asyncio.ensure_future(read_at_new_members(apis))
         application = Application(apis) if self._has_etcd_users else None
         for disaster in self.cluster.conditions.disasters:
             seconds = min(left_seconds, self._random.uniform(*DISASTER_SECONDS))
@@ -193,8 +193,8 @@ class Simulation:
         await self._settle(nemesis)
         if application is not None:
             await self._check_application(application, apis)
-        if self._stranger is not None:
-            await _cancel(self._stranger)
+        if self._anonymous_reader is not None:
+            await _cancel(self._anonymous_reader)
         await self._write_and_read()
         await self._check_clients()
         await check_idle(apis)
@@ -203,7 +203,7 @@ class Simulation:
     async def _begin(self) -> None:
         random, cluster = self._random, self.cluster
         cluster.clock_skew = random.choice([0.0, 0.01, 0.1])
-        cluster.timeout_likeness = random.choice([1, 1, 5])
+        cluster.jitter_divisor = random.choice([1, 1, 5])
         cluster.snapshot_catchup_entries = random.choice([1, 10, 100, 5_000])
         cluster.max_sessions = random.choice([MAX_SESSIONS, MAX_SESSIONS, CROWDED_SESSIONS])
         machines = random.choice([1, 3, 3, 3, 5])
@@ -212,7 +212,7 @@ class Simulation:
         for _ in range(machines):
             cluster.add_machine()
         if self._story is None and random.random() < 0.5:
-            await finish(cluster, found_together(cluster), "founding")
+            await finish(cluster, bootstrap_together(cluster), "founding")
         else:
             for machine in cluster.machines.values():
                 machine.start(joins=machine.node_id > 1)
@@ -221,7 +221,7 @@ class Simulation:
 
     async def _break_things(self, seconds: float) -> Nemesis:
         nemesis = Nemesis(self.cluster)
-        asking = asyncio.ensure_future(self._ask_old_leaders())
+        asking = asyncio.ensure_future(self._probe_stale_leaders())
         await (nemesis.run_for(seconds) if self._story is None else self._story.break_things(self.cluster))
         await _cancel(asking)
         return nemesis
@@ -293,7 +293,7 @@ class Simulation:
                 machine.upgrade()
                 await asyncio.sleep(self._random.uniform(0, UPGRADE_SECONDS))
 
-    async def _ask_old_leaders(self) -> None:
+    async def _probe_stale_leaders(self) -> None:
         """Read from stale leaders while a newer leader exists. Regular clients rarely hit that short window."""
         while True:
             await asyncio.sleep(ASK_SECONDS)
@@ -369,7 +369,7 @@ class Simulation:
         for key in range(10):
             await self._clients[0].operate(OperationKind.GET, b"key%d" % key, 10.0)
         if self._etcd_users is not None:
-            await until(self.cluster, self._etcd_users.know_all, "up-to-date watches")
+            await until(self.cluster, self._etcd_users.watchers_are_caught_up, "up-to-date watches")
             await self._etcd_users.read_everywhere()
 
     def _members(self) -> list[Machine]:
@@ -394,7 +394,7 @@ class Simulation:
         to_promote = {node_id for node_id in members.configuration.learners if members.by_id[node_id].promote}
         moved = {each for each in members.by_id if members.by_id[each].raft_address != self._address_of(each)}
         # After an in-place migration, a member counts as a voter before it can vote.
-        admitted = {each.node_id for each in self.cluster.running() if not each.is_stranger}
+        admitted = {each.node_id for each in self.cluster.running() if not each.is_non_member}
         is_complete = up == members.by_id.keys() == admitted and not moved and not to_promote
         # Until a quorum knows of a promotion, the new voter can't compensate for the loss of the leader.
         knowing = {each.node_id for each in self.cluster.running() if each.configuration == members.configuration}

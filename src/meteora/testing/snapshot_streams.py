@@ -26,7 +26,7 @@ from meteora.transport.snapshots import SnapshotCall, send_over
 KEEPALIVE_SECONDS: Final = (0.1, 4.0)
 """Minimum and maximum seconds until both ends detect a broken call. Real nodes detect it with keepalive pings."""
 
-PIECES_OF_A_CHUNK: Final = 16
+PIECES_PER_CHUNK: Final = 16
 """Divisor that sets a piece's minimum size relative to the chunk read, because each piece rereads the disk."""
 
 
@@ -106,7 +106,7 @@ class _InPieces:
         found = await self._snapshot.read(position)
         if found is None:
             return None
-        size_bytes = max(self._max_bytes, len(found[0].data) // PIECES_OF_A_CHUNK)
+        size_bytes = max(self._max_bytes, len(found[0].data) // PIECES_PER_CHUNK)
         data = found[0].data[:size_bytes]
         if len(data) == len(found[0].data):
             return found
@@ -210,7 +210,7 @@ class _Call:
         self._details = ""
         self.is_over = False
         self.handler: asyncio.Task[None] | None = None
-        self._look_again()
+        self._schedule_keepalive()
 
     # The sender's end
 
@@ -253,11 +253,11 @@ class _Call:
         self._details = self._details or details
         self._answers.end()
 
-    def _look_again(self) -> None:
+    def _schedule_keepalive(self) -> None:
         seconds = self._line.random.uniform(*KEEPALIVE_SECONDS)
-        self._line.loop.call_in(self._line.loop.outside, seconds, self._look)
+        self._line.loop.call_in(self._line.loop.outside, seconds, self._check_connection)
 
-    def _look(self) -> None:
+    def _check_connection(self) -> None:
         """Break the call if either end is gone or a packet was lost. Otherwise schedule the next check."""
         if self.is_over:
             return
@@ -267,7 +267,7 @@ class _Call:
             self._line.loop.call_in(self._process, 0.0, self._end, "the connection is broken")
             self._hang_up()
         else:
-            self._look_again()
+            self._schedule_keepalive()
 
     def _hang_up(self) -> None:
         if self._endpoint is not None and self.handler is not None:

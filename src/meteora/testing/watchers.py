@@ -100,7 +100,7 @@ class _Watch:
         elif response.events:
             self._take_events(response.events, revision)
         else:
-            self.take_promise(revision)
+            self.check_progress(revision)
 
     def _take_fragment(self, response: rpc_pb2.WatchResponse) -> None:
         self._fragments.append(response)
@@ -123,9 +123,9 @@ class _Watch:
         if list(events) != expected:
             self._fail(f"received the events {events}, but expected {expected}")
         self.request.start_revision = last_revision + 1
-        self.take_promise(header_revision)
+        self.check_progress(header_revision)
 
-    def take_promise(self, revision: int) -> None:
+    def check_progress(self, revision: int) -> None:
         """Check that all events up to `revision` were delivered, and advance past it."""
         if revision > self._keyspace.revision or any(self.missing(revision)):
             self._fail(f"progress up to revision {revision} was reported too early")
@@ -153,7 +153,7 @@ class Watcher:
         self._login = EtcdLogin(self._pool)
         self._needs_login = False
         self._is_over = False
-        self._is_patient = True
+        self._reads_slowly = True
         self._asked_at: deque[int] = deque()
         """The latest revision at the time of each outstanding progress request."""
         self._watching: asyncio.Task[None] | None = None
@@ -167,7 +167,7 @@ class Watcher:
 
     def hurry(self) -> None:
         """Read without pauses from now on."""
-        self._is_patient = False
+        self._reads_slowly = False
 
     def is_complete(self) -> bool:
         """Return whether every watch has received all events up to the latest revision."""
@@ -214,7 +214,7 @@ class Watcher:
             if self._random.random() < ASK_RATE:
                 self._asked_at.append(self._cluster.keyspace.revision)
                 call.send(rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest()))
-            if self._is_patient:
+            if self._reads_slowly:
                 await asyncio.sleep(self._random.uniform(0, pause_seconds))
 
     def _take(self, response: rpc_pb2.WatchResponse, created: set[int]) -> None:
@@ -231,4 +231,4 @@ class Watcher:
                 "watches see what the log says", f"unrequested or stale progress notification: {response}"
             )
         for watch_id in created:
-            self._watches[watch_id].take_promise(response.header.revision)
+            self._watches[watch_id].check_progress(response.header.revision)

@@ -182,7 +182,7 @@ class Certificates:
             ca_pem=None if ca is None else ca.content,
             starts_at=max(each.not_valid_before_utc for each in chain),
             expires_at=min(each.not_valid_after_utc for each in chain),
-            ca_expires_at=_end_of_issuer(chain[-1], server),
+            ca_expires_at=_issuer_expiry(chain[-1], server),
             why_not_for_grpc=why_not_for_grpc(chain[0]),
         )
 
@@ -216,7 +216,7 @@ class Certificates:
             warn("certificate is not valid yet", cert=self.files.cert, starts=f"{loaded.starts_at:%Y-%m-%d %H:%M}Z")
 
 
-def _end_of_issuer(certificate: "x509.Certificate", context: ssl.SSLContext) -> datetime | None:
+def _issuer_expiry(certificate: "x509.Certificate", context: ssl.SSLContext) -> datetime | None:
     """Return the latest expiry of the trusted CAs that match the issuer. A renewed CA may appear twice."""
     from cryptography import x509  # noqa: PLC0415
 

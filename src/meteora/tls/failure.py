@@ -11,7 +11,7 @@ from meteora.tls.counters import Refusal
 _EXPIRED: Final = frozenset({9, 10})
 """OpenSSL's codes for a certificate that is not valid yet, and for one that has expired."""
 
-_OF_ANOTHER_HOST: Final = frozenset({62, 64})
+_HOST_MISMATCH: Final = frozenset({62, 64})
 """OpenSSL's codes for a hostname or IP address mismatch. Only outgoing peer connections check this."""
 
 _REFUSALS: Final = {
@@ -29,7 +29,7 @@ _REFUSALS: Final = {
 
 _HINT: Final = "; add the host to its subjectAltName, or add one of its names to --peer-allowed-names"
 
-_OF_CERTIFICATES: Final = ("CERTIFICATE", "UNKNOWN_CA", "ACCESS_DENIED")
+_CERTIFICATE_ALERTS: Final = ("CERTIFICATE", "UNKNOWN_CA", "ACCESS_DENIED")
 
 
 class TlsFailure(ConnectionError):
@@ -44,7 +44,7 @@ def failure_of(error: ssl.SSLError) -> TlsFailure:
     """Convert an OpenSSL error to a `TlsFailure`."""
     if isinstance(error, ssl.SSLCertVerificationError):
         refusal = Refusal.EXPIRED_CERTIFICATE if error.verify_code in _EXPIRED else Refusal.UNTRUSTED_CERTIFICATE
-        hint = _HINT if error.verify_code in _OF_ANOTHER_HOST else ""
+        hint = _HINT if error.verify_code in _HOST_MISMATCH else ""
         return TlsFailure(refusal, f"its certificate is not accepted: {error.verify_message.rstrip('.')}{hint}")
     if isinstance(error, ssl.SSLZeroReturnError):
         return TlsFailure(Refusal.DISCONNECTED, "the other end disconnected during the handshake")
@@ -52,7 +52,7 @@ def failure_of(error: ssl.SSLError) -> TlsFailure:
     if reason in _REFUSALS:
         return TlsFailure(*_REFUSALS[reason])
     _, is_alert, alert = reason.partition("_ALERT_")
-    if is_alert and any(word in alert for word in _OF_CERTIFICATES):
+    if is_alert and any(word in alert for word in _CERTIFICATE_ALERTS):
         return TlsFailure(Refusal.REFUSED_BY_CLIENT, f"the other end rejected this certificate: {_spaced(alert)}")
     if is_alert:
         return TlsFailure(Refusal.REFUSED_BY_CLIENT, f"the other end aborted the handshake: {_spaced(alert)}")

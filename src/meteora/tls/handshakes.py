@@ -53,7 +53,7 @@ class Handshakes:
                 del self._waiting[layer.host]
         self._plan_turn()
 
-    def _seconds_until_place(self) -> float:
+    def _seconds_until_slot(self) -> float:
         if len(self._begun) < MAX_HANDSHAKES:
             return 0.0
         return max(next(iter(self._begun.values())) - asyncio.get_running_loop().time(), 0.0)
@@ -63,7 +63,7 @@ class Handshakes:
             self._timer.cancel()
         if not self._waiting or self._is_turn_due:
             return
-        if seconds := self._seconds_until_place():
+        if seconds := self._seconds_until_slot():
             self._timer = asyncio.get_running_loop().call_later(seconds, self._plan_turn)
         else:
             self._is_turn_due = True
@@ -72,7 +72,7 @@ class Handshakes:
     def _take_turn(self) -> None:
         self._is_turn_due = False
         for _ in range(IN_TURN):
-            if not self._waiting or self._seconds_until_place():
+            if not self._waiting or self._seconds_until_slot():
                 break
             if len(self._begun) >= MAX_HANDSHAKES:
                 stalled = next(iter(self._begun))

@@ -36,13 +36,13 @@ class Hosts(NamedTuple):
             relative in patterns or bool(dot and f"*.{domain}" in patterns)
         )
 
-    async def lead_to(self, address: str) -> bool:
+    async def match_by_dns(self, address: str) -> bool:
         """Return whether a DNS name resolves to `address`, or its reverse lookup matches a DNS name."""
         address = _address(address)
         names = [name for name in self.dns_names if not name.startswith("*.")]
         places = asyncio.Semaphore(NAMES_AT_ONCE)
         lookups = [asyncio.ensure_future(_resolves_to(name, address, places)) for name in names]
-        lookups.append(asyncio.ensure_future(self._have_name_of(address)))
+        lookups.append(asyncio.ensure_future(self._match_reverse_lookup(address)))
         try:
             for lookup in asyncio.as_completed(lookups):
                 with suppress(OSError, ValueError):
@@ -54,7 +54,7 @@ class Hosts(NamedTuple):
                 lookup.cancel()
             await asyncio.gather(*lookups, return_exceptions=True)
 
-    async def _have_name_of(self, address: str) -> bool:
+    async def _match_reverse_lookup(self, address: str) -> bool:
         name = (await name_of(address)).removesuffix(".")
         return any(name.endswith(each[1:]) if each.startswith("*.") else name == each for each in self.dns_names)
 

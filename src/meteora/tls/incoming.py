@@ -15,7 +15,7 @@ from meteora.tls.peer_certificate import PeerCertificate
 LOG_AGAIN_SECONDS: Final = 60.0
 """Minimum seconds between log lines for the same rejected host and reason."""
 
-Farewell = Callable[[bytes, str], bytes]
+EncodeRejection = Callable[[bytes, str], bytes]
 """Function that encodes a rejection in the client's protocol, given the client's first bytes and the reason."""
 
 _log = get_logger("tls")
@@ -36,7 +36,7 @@ class IncomingTls:
         self.certificates = certificates
         self.allowed_names = tuple(allowed_names)
         self._service = service
-        self._under_way: dict[TlsLayer, None] = {}
+        self._in_progress: dict[TlsLayer, None] = {}
         self.turns = Handshakes()
         self._refusals = OnceLog(_log, again_after_seconds=LOG_AGAIN_SECONDS)
 
@@ -48,24 +48,24 @@ class IncomingTls:
     @property
     def handshakes(self) -> int:
         """The number of pending handshakes, including rejected connections that are still lingering."""
-        return len(self._under_way)
+        return len(self._in_progress)
 
-    def new_layer(self, inside: Inside, farewell: Farewell) -> TlsLayer:
-        """Create the TLS layer for an accepted connection. `farewell` encodes the message for a rejection."""
-        return TlsLayer(self.certificates.current.server, _Entrance(self, inside, farewell))
+    def new_layer(self, inside: Inside, encode_rejection: EncodeRejection) -> TlsLayer:
+        """Create the TLS layer for an accepted connection. `encode_rejection` encodes the message for a rejection."""
+        return TlsLayer(self.certificates.current.server, _IncomingKeeper(self, inside, encode_rejection))
 
     def stop(self) -> None:
         """Close all connections whose handshakes are in progress."""
-        for layer in tuple(self._under_way):
+        for layer in tuple(self._in_progress):
             layer.drop(Refusal.DISCONNECTED, "this node is stopping")
 
     def began(self, layer: TlsLayer) -> None:
         """Register a pending handshake."""
-        self._under_way[layer] = None
+        self._in_progress[layer] = None
 
     def drop_oldest(self, reason: str) -> None:
         """Close the connection with the oldest pending handshake. At least one must be pending."""
-        longest = next(iter(self._under_way))
+        longest = next(iter(self._in_progress))
         longest.drop(Refusal.CROWDED_OUT, reason)
         self.gone(longest)
 
@@ -73,7 +73,7 @@ class IncomingTls:
         """Raise `TlsFailure` if names are restricted and the certificate has no allowed name."""
         if not self.allowed_names:
             return
-        if certificate is None or not certificate.bears_one_of(self.allowed_names):
+        if certificate is None or not certificate.has_any_name(self.allowed_names):
             names = ", ".join(certificate.names) if certificate else "none"
             raise TlsFailure(Refusal.NAME_NOT_ALLOWED, f"the names in this certificate are not allowed here: {names}")
 
@@ -84,7 +84,7 @@ class IncomingTls:
 
     def gone(self, layer: TlsLayer) -> None:
         """Stop tracking a connection that has completed its handshake or closed."""
-        self._under_way.pop(layer, None)
+        self._in_progress.pop(layer, None)
         self.turns.remove(layer)
 
     def refused(self, host: str, failure: TlsFailure) -> None:
@@ -101,15 +101,15 @@ class IncomingTls:
             )
 
 
-class _Entrance:
+class _IncomingKeeper:
     """The `Keeper` of one incoming connection."""
 
     is_server = True
 
-    def __init__(self, tls: IncomingTls, inside: Inside, farewell: Farewell) -> None:
+    def __init__(self, tls: IncomingTls, inside: Inside, encode_rejection: EncodeRejection) -> None:
         self._tls = tls
         self._inside = inside
-        self.farewell = farewell
+        self.encode_rejection = encode_rejection
         self._lookup: asyncio.Task[bool] | None = None
 
     def began(self, layer: TlsLayer) -> None:
@@ -136,7 +136,7 @@ class _Entrance:
             return True
         if hosts.dns_names and address:
             if self._lookup is None:
-                self._lookup = asyncio.create_task(hosts.lead_to(address))
+                self._lookup = asyncio.create_task(hosts.match_by_dns(address))
                 self._lookup.add_done_callback(lambda _: layer.ask_again())
             if not self._lookup.done():
                 return False

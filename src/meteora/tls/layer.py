@@ -76,7 +76,7 @@ class Keeper(Protocol):
     def gone(self, layer: "TlsLayer") -> None:
         """Clean up after the connection has closed."""
 
-    def farewell(self, said: bytes, reason: str) -> bytes:
+    def encode_rejection(self, said: bytes, reason: str) -> bytes:
         """Encode a rejection in the client's protocol, which is detected from its first bytes, `said`."""
 
 
@@ -113,7 +113,7 @@ class TlsLayer(asyncio.Protocol):
         self._timer = loop.call_later(seconds, self.fail, Refusal.TIMEOUT, "the handshake took too long")
         self._keeper.began(self)
         if not self._keeper.is_server:
-            self._shake_hands()
+            self._perform_handshake()
 
     def data_received(self, data: bytes) -> None:
         """Decrypt data from the socket and pass it to the inner protocol."""
@@ -127,7 +127,7 @@ class TlsLayer(asyncio.Protocol):
         for at in range(0, len(data), _PIECE_BYTES):
             self._incoming.write(data[at : at + _PIECE_BYTES])
             if self._inner is None:
-                self._shake_hands()
+                self._perform_handshake()
             is_end = self.is_closing() or (self._inner is not None and self._decrypt(opened))
             if is_end:
                 break
@@ -168,7 +168,7 @@ class TlsLayer(asyncio.Protocol):
         """Buffer data while the handshake is queued. Reading continues, so a disconnect is detected early."""
         kept_bytes = self._incoming.pending
         if not kept_bytes and data[0] != _HANDSHAKE_RECORD:
-            self._transport.write(self._keeper.farewell(data, NO_TLS))
+            self._transport.write(self._keeper.encode_rejection(data, NO_TLS))
             self.fail(Refusal.PLAINTEXT, "the client does not speak TLS", lingers=True)
         elif kept_bytes + len(data) > MAX_HELLO_BYTES:
             self.fail(Refusal.OTHER, f"the ClientHello exceeds {MAX_HELLO_BYTES} bytes")
@@ -181,9 +181,9 @@ class TlsLayer(asyncio.Protocol):
         """Start the queued handshake by responding to the ClientHello."""
         self._has_turn = True
         if not self.is_closing():
-            self._shake_hands()
+            self._perform_handshake()
 
-    def _shake_hands(self) -> None:
+    def _perform_handshake(self) -> None:
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -202,7 +202,7 @@ class TlsLayer(asyncio.Protocol):
             self.certificate = peer_certificate(self._tls)
             inner = self._keeper.opened(self)
         except TlsFailure as failure:
-            self._send(self._keeper.farewell(b"", str(failure)))
+            self._send(self._keeper.encode_rejection(b"", str(failure)))
             self.fail(failure.refusal, str(failure), lingers=True)
             return
         if inner is None:

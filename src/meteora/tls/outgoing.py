@@ -46,7 +46,7 @@ class OutgoingTls:
                 Refusal.NAME_NOT_ALLOWED,
                 f"its certificate is not valid for {host!r}: add the host to its subjectAltName",
             )
-        if self.allowed_names and (certificate is None or not certificate.bears_one_of(self.allowed_names)):
+        if self.allowed_names and (certificate is None or not certificate.has_any_name(self.allowed_names)):
             names = ", ".join(certificate.names) if certificate else "none"
             raise TlsFailure(
                 Refusal.NAME_NOT_ALLOWED, f"the names in its certificate are not among --peer-allowed-names: {names}"
@@ -84,5 +84,5 @@ class _Dialling:
         """Drop the reference to the inner protocol, to break a cycle with the layer."""
         self._inside = asyncio.Protocol
 
-    def farewell(self, said: bytes, reason: str) -> bytes:  # noqa: ARG002  required by `Keeper`
+    def encode_rejection(self, said: bytes, reason: str) -> bytes:  # noqa: ARG002  required by `Keeper`
         return b""

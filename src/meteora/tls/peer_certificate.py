@@ -28,7 +28,7 @@ class PeerCertificate(NamedTuple):
         """All names, starting with the common name."""
         return tuple(dict.fromkeys((*([self.common_name] if self.common_name else ()), *self.alternative_names)))
 
-    def bears_one_of(self, names: Iterable[str]) -> bool:
+    def has_any_name(self, names: Iterable[str]) -> bool:
         """Return whether the certificate has one of these names, ignoring case.
 
         A wildcard in the certificate is compared literally. `CN=name` matches only the common name, case-sensitively.
@@ -65,7 +65,7 @@ def peer_certificate(connection: ssl.SSLObject) -> PeerCertificate | None:
     names = [(kind, value) for kind, value in alternative if isinstance(value, str)]
     return PeerCertificate(
         common_names[-1] if common_names else None,
-        tuple(_usual(value) if kind == "IP Address" else value for kind, value in names),
+        tuple(_normalize_address(value) if kind == "IP Address" else value for kind, value in names),
         Hosts(
             tuple(value for kind, value in names if kind == "DNS"),
             tuple(value.strip() for kind, value in names if kind == "IP Address"),
@@ -73,7 +73,7 @@ def peer_certificate(connection: ssl.SSLObject) -> PeerCertificate | None:
     )
 
 
-def _usual(address: str) -> str:
+def _normalize_address(address: str) -> str:
     """Return an IP address in its short form: OpenSSL writes IPv6 addresses in full."""
     try:
         return str(ipaddress.ip_address(address.strip()))

@@ -36,7 +36,7 @@ def self_signed_files(folder: Path, service: str, hosts: Iterable[str]) -> tuple
     cert, key = folder / f"{service}-cert.pem", folder / f"{service}-key.pem"
     # A certificate can hold only ASCII names.
     names = sorted({host for host in hosts if host and host.isascii()})
-    if not (_is_good(cert, names) and _fit(cert, key)):
+    if not (_is_good(cert, names) and _key_matches(cert, key)):
         folder.mkdir(mode=0o700, exist_ok=True)
         cert_pem, key_pem = _make(service, names, _authority(folder / f"{service}-ca.pem"))
         replace_file(key, key_pem, PRIVATE_FILE)
@@ -58,11 +58,11 @@ def _is_good(cert: Path, names: list[str]) -> bool:
     except (OSError, ValueError):
         return False
     extension = found.extensions.get_extension_for_class(x509.SubjectAlternativeName)
-    borne = {str(each.value) for each in extension.value}
-    return borne >= set(names) and is_fresh(found.not_valid_before_utc, found.not_valid_after_utc)
+    present_names = {str(each.value) for each in extension.value}
+    return present_names >= set(names) and is_fresh(found.not_valid_before_utc, found.not_valid_after_utc)
 
 
-def _fit(cert: Path, key: Path) -> bool:
+def _key_matches(cert: Path, key: Path) -> bool:
     """Return whether the key matches the certificate. A crash between the two writes causes a mismatch."""
     try:
         # Without a password, OpenSSL would ask for one on the terminal.

@@ -121,7 +121,7 @@ class Intake:
         if refusal is not None:
             raise Refused(refusal, batch)
         if batch.HasField("entry_part"):
-            self._put_together(batch.entry_part)
+            self._reassemble(batch.entry_part)
         return unpack_batch(from_protobuf(batch.messages), batch.sender, batch.receiver, self._entries)
 
     def pass_on(self, batch: peer_pb2.Batch, messages: list[Message], size_bytes: int) -> None:
@@ -140,7 +140,7 @@ class Intake:
         if messages:
             self._reception.inbox.receive(sender, messages, self._stated.instance_id)
 
-    def _put_together(self, part: peer_pb2.EntryPart) -> None:
+    def _reassemble(self, part: peer_pb2.EntryPart) -> None:
         size_bytes = len(part.data)
         if self._entries.size_bytes + size_bytes > MAX_PARTS_BYTES:
             raise MalformedBatch(f"a message with more than {MAX_PARTS_BYTES} bytes")

@@ -181,7 +181,7 @@ class PeerLink:
                 self.bulk.pause()
             self._endings += 1
             self._loop.call_soon(self._inbox.unreachable, self._peer)
-            self._tell_ending(ending)
+            self._report_ending(ending)
             seconds = self._back_off.next_seconds()
             await asyncio.sleep(min(seconds, CLOSED_PORT_PAUSE_SECONDS) if ending.is_port_closed else seconds)
 
@@ -229,7 +229,7 @@ class PeerLink:
     async def _carry(self, control: _Welcomed, bulk: _Welcomed) -> Ending:
         """Attach the streams to the outboxes, and wait until either stream ends."""
         self._back_off.opened()
-        self._tell_connected()
+        self._log_connected()
         self._call, self._bulk_connection = control.call, bulk.call.connection
         self._arrived_bytes = self.bulk.sent_bytes
         self.control.open(control.call.stream, control.welcome)
@@ -254,12 +254,12 @@ class PeerLink:
         # A peer sends a WINDOW_UPDATE before it has read half of the window.
         return min(sent_bytes - self._arrived_bytes, STREAM_WINDOW_BYTES // 2) // SLOWEST_BYTES_PER_SECOND
 
-    def _tell_connected(self) -> None:
+    def _log_connected(self) -> None:
         self._state = "connected"
         self._unreachable_since = math.inf
         _log.info("peer connected", peer=self._peer, address=self.address)
 
-    def _tell_ending(self, ending: Ending) -> None:
+    def _report_ending(self, ending: Ending) -> None:
         state = ending.refusal or "unreachable"
         now = time.monotonic()
         self._unreachable_since = min(self._unreachable_since, now)

@@ -43,7 +43,7 @@ class Outbox:
         self._stream: Stream | None = None
         """The open stream, or None while the link is not connected."""
         self._takes_parts = self._takes_packed = False
-        self._is_pausing = self._is_flush_due = self._is_loss_told = False
+        self._is_pausing = self._is_flush_due = self._is_loss_reported = False
         self.sent_bytes = 0
         self.failures = 0
         """Number of dropped messages."""
@@ -55,7 +55,7 @@ class Outbox:
 
     def expect_stream(self) -> None:
         """Start queuing messages for a new connection attempt."""
-        self._is_pausing = self._is_loss_told = False
+        self._is_pausing = self._is_loss_reported = False
 
     def open(self, stream: Stream, welcome: peer_pb2.Welcome) -> None:
         """Start sending on `stream`, in the formats that the peer supports."""
@@ -66,7 +66,7 @@ class Outbox:
     def pause(self) -> None:
         """Drop messages until `expect_stream`, because the link is down. `PeerLink` reports the loss."""
         self._stream = None
-        self._is_pausing = self._is_loss_told = True
+        self._is_pausing = self._is_loss_reported = True
         self._queue.clear()
         self._report, self._disk_usage = b"", None
 
@@ -123,7 +123,7 @@ class Outbox:
         part = self._queue.take_part() if self._takes_parts else None
         messages = self._queue.take(in_parts=self._takes_parts)
         if self._queue.is_empty:
-            self._is_loss_told = False
+            self._is_loss_reported = False
         if not self._takes_packed:
             self._write(stream, self._batch_with(part, [to_protobuf(message) for message in messages]))
             return
@@ -152,7 +152,7 @@ class Outbox:
     def _note_loss(self) -> None:
         """Count a dropped message. Notify the node only once until the queue drains or the link reconnects."""
         self.failures += 1
-        if not self._is_loss_told:
-            self._is_loss_told = True
+        if not self._is_loss_reported:
+            self._is_loss_reported = True
             # Defer the callback, because the node may currently be inside `send`.
             self._loop.call_soon(self._inbox.unreachable, self._peer)

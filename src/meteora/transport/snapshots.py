@@ -89,7 +89,7 @@ class _Sending:
         self._expected: deque[SnapshotPosition] = deque()
         """The positions expected in the acknowledgements of the in-flight chunks."""
         self._sent_bytes = 0
-        self._told_at = asyncio.get_running_loop().time()
+        self._reported_at = asyncio.get_running_loop().time()
 
     async def run(self) -> None:
         wanted = await self._answer()
@@ -115,7 +115,7 @@ class _Sending:
         await self._call.write(_part(chunk))
         self._expected.append(self._next)
         self._sent_bytes += len(chunk.data)
-        self._tell_progress()
+        self._report_progress()
 
     async def _start_over(self, wanted: peer_pb2.SnapshotWanted) -> peer_pb2.SnapshotWanted:
         """Wait for all in-flight chunks to be acknowledged, and resume from the last reported position."""
@@ -137,10 +137,10 @@ class _Sending:
             raise kind(f"node {self._peer} ended the transfer: {wanted.refusal}")
         return wanted
 
-    def _tell_progress(self) -> None:
+    def _report_progress(self) -> None:
         now = asyncio.get_running_loop().time()
-        if now - self._told_at >= PROGRESS_SECONDS:
-            self._told_at = now
+        if now - self._reported_at >= PROGRESS_SECONDS:
+            self._reported_at = now
             _log.info("sending a snapshot", peer=self._peer, sent_mebibytes=self._sent_bytes >> 20)
 
 

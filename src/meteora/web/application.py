@@ -38,7 +38,7 @@ class WebApplication:
         """Handlers by path and method."""
         self._streams: set[str] = set()
         """Paths whose responses stream until the client disconnects."""
-        self._answered = [0, 0]
+        self._in_progress = [0, 0]
         """The number of requests in progress: non-POST at index 0, and POST at index 1."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_stopping = False
@@ -71,14 +71,14 @@ class WebApplication:
             413, f"request body is too large: the limit is {limit} bytes"
         )
 
-    def take_in(self, count: int) -> bool:
-        """Reserve `count` bytes for a request body, and return whether they fit. `let_go` releases them."""
+    def reserve_body(self, count: int) -> bool:
+        """Reserve `count` bytes for a request body, and return whether they fit. `release_body` releases them."""
         if self.bodies_bytes + count > MAX_BODIES_BYTES:
             return False
         self.bodies_bytes += count
         return True
 
-    def let_go(self, count: int) -> None:
+    def release_body(self, count: int) -> None:
         """Release `count` reserved bytes once their request is fully received or dropped."""
         self.bodies_bytes -= count
 
@@ -91,9 +91,9 @@ class WebApplication:
 
     async def _respond(self, request: Request) -> Response:
         is_call = request.method == "POST"
-        self._answered[is_call] += 1
+        self._in_progress[is_call] += 1
         try:
-            return await self._find(request, self._answered[is_call])(request)
+            return await self._find(request, self._in_progress[is_call])(request)
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if task is not None and task.cancelling():
@@ -103,7 +103,7 @@ class WebApplication:
             _log.exception("request failed", method=request.method, path=request.path)
             return text_response(500, "internal error: see the node's log")
         finally:
-            self._answered[is_call] -= 1
+            self._in_progress[is_call] -= 1
 
     def _find(self, request: Request, count: int) -> Handler:
         """Return the request's handler, or one that rejects it. `count` is checked against `MAX_REQUESTS`."""
@@ -114,14 +114,14 @@ class WebApplication:
         if request.method == "OPTIONS" and request.path in self._handlers and self.origins.allow(request):
             return _constant(self.origins.preflight(request))
         refusal = self._refusal(request.method, request.path)
-        return _constant(refusal) if refusal else self._handlers[request.path][_asked(request.method)]
+        return _constant(refusal) if refusal else self._handlers[request.path][_handler_method(request.method)]
 
     def _refusal(self, method: str, path: str) -> Response | None:
         """Return a 404 or 405 response if the request has no handler, and None otherwise."""
         handlers = self._handlers.get(path)
         if handlers is None:
             return text_response(404, "there is no such page")
-        if _asked(method) not in handlers:
+        if _handler_method(method) not in handlers:
             allowed = ", ".join(sorted({*handlers, *(["HEAD"] if "GET" in handlers else [])}))
             return text_response(405, f"this path accepts only {allowed}", (b"allow", allowed.encode()))
         return None
@@ -150,12 +150,12 @@ class WebApplication:
             await asyncio.wait(self._tasks)
 
 
-def crowded() -> Response:
+def body_budget_exceeded() -> Response:
     """Return the 503 response for a request whose body would exceed the shared `MAX_BODIES_BYTES` budget."""
     return text_response(503, "too many incomplete requests: try again later")
 
 
-def _asked(method: str) -> str:
+def _handler_method(method: str) -> str:
     return "GET" if method == "HEAD" else method
 
 

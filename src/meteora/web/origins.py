@@ -52,7 +52,7 @@ class Origins:
 _NO_ORIGINS: Final = Origins()
 
 
-def is_foreign_page(request: Request, allowed: Origins = _NO_ORIGINS) -> bool:
+def is_forbidden_origin(request: Request, allowed: Origins = _NO_ORIGINS) -> bool:
     """Return whether a browser may have sent the request from another origin that is not allowed."""
     if allowed.allow(request):
         return False

@@ -6,7 +6,7 @@ from functools import partial
 from typing import Final
 
 from meteora.http2 import Headers, Route, ServerStream, StreamEnded, encode_headers
-from meteora.web.application import WebApplication, crowded
+from meteora.web.application import WebApplication, body_budget_exceeded
 from meteora.web.messages import BODY_SECONDS, BODY_STEP_BYTES, WRITE_SECONDS, Request, Response, text_response
 
 _HOST: Final = b"host"
@@ -28,7 +28,7 @@ class Http2Gateway:
 
     def route(self, headers: Headers) -> Route:
         """Return the route that an `Endpoint` should use for a request with these headers."""
-        asked, stated = _asked(headers), dict(headers).get(b"content-length", b"0")
+        asked, stated = _method_and_target(headers), dict(headers).get(b"content-length", b"0")
         if stated.isdigit() and int(stated) > self._application.body_bytes(*asked):
             # Reject the request before the client sends its body.
             return Route(lambda stream: _answer(stream, self._application.too_long(*asked), is_head=asked[0] == "HEAD"))
@@ -37,7 +37,7 @@ class Http2Gateway:
     def _opened(self, stream: ServerStream) -> None:
         task = self._application.run(self._serve(stream.known.headers, stream))
         stream.on_ended = task.cancel
-        task.add_done_callback(partial(_let_go, stream))
+        task.add_done_callback(partial(_release_stream, stream))
 
     async def _serve(self, headers: Headers, stream: ServerStream) -> None:
         try:
@@ -46,7 +46,7 @@ class Http2Gateway:
             except _Refused as refused:
                 response = refused.response
             try:
-                _answer(stream, response, is_head=_asked(headers)[0] == "HEAD")
+                _answer(stream, response, is_head=_method_and_target(headers)[0] == "HEAD")
                 await _drained(stream)
                 if response.stream is not None and not stream.is_local_done:
                     async for piece in response.stream:
@@ -65,7 +65,7 @@ class Http2Gateway:
         regular = [header for header in headers if not header[0].startswith(b":")]
         if b":authority" in fields and _HOST not in fields:
             regular.append((_HOST, fields[b":authority"]))
-        method, target = _asked(headers)
+        method, target = _method_and_target(headers)
         body = await self._body(stream, method, target)
         return Request(
             method=method,
@@ -88,8 +88,8 @@ class Http2Gateway:
                 while (data := await stream.read()) is not None:
                     if len(body) + len(data) > max_bytes:
                         raise _Refused(application.too_long(method, target))
-                    if not application.take_in(len(data)):
-                        raise _Refused(crowded())
+                    if not application.reserve_body(len(data)):
+                        raise _Refused(body_budget_exceeded())
                     body += data
                     if len(body) % BODY_STEP_BYTES < len(data):
                         timeout.reschedule(asyncio.get_running_loop().time() + BODY_SECONDS)
@@ -98,11 +98,11 @@ class Http2Gateway:
                 text_response(408, f"timed out after {BODY_SECONDS:g} s while reading the request body")
             ) from None
         finally:
-            application.let_go(len(body))
+            application.release_body(len(body))
         return bytes(body)
 
 
-def _asked(headers: Headers) -> tuple[str, str]:
+def _method_and_target(headers: Headers) -> tuple[str, str]:
     """Return the method and the target of a request."""
     fields = dict(headers)
     return fields[b":method"].decode("latin-1"), fields[b":path"].decode("latin-1")
@@ -118,7 +118,7 @@ def _answer(stream: ServerStream, response: Response, *, is_head: bool) -> None:
 
 
 def _refuse(stream: ServerStream, reason: str) -> None:
-    _answer(stream, text_response(503, reason), is_head=_asked(stream.known.headers)[0] == "HEAD")
+    _answer(stream, text_response(503, reason), is_head=_method_and_target(stream.known.headers)[0] == "HEAD")
 
 
 async def _drained(stream: ServerStream) -> None:
@@ -136,7 +136,7 @@ async def _drained(stream: ServerStream) -> None:
             stream.on_ended = None
 
 
-def _let_go(stream: ServerStream, _: "asyncio.Task[None]") -> None:
+def _release_stream(stream: ServerStream, _: "asyncio.Task[None]") -> None:
     stream.on_ended = None
     if not stream.is_local_done and stream.ending is None:
         # The task was cancelled or the client stopped reading, so the response can't be completed.

@@ -134,13 +134,13 @@ def test_database_of_a_running_etcd_is_refused(restore: Run, tmp_path: Path) -> 
 def test_snapshot_from_a_pipe_is_restored(tmp_path: Path) -> None:
     (tmp_path / "etcd.db").write_bytes(SAMPLE)
     with subprocess.Popen(["cat", tmp_path / "etcd.db"], stdout=subprocess.PIPE) as cat:
-        contents, _ = restore_etcd_snapshot(cat.stdout, tmp_path / "new", tell=lambda _: None, **PLACE)
+        contents, _ = restore_etcd_snapshot(cat.stdout, tmp_path / "new", on_progress=lambda _: None, **PLACE)
     assert contents.keys == 3
 
 
 def test_progress_rises_to_the_end(tmp_path: Path) -> None:
     content, told = snapshot_of(key=[put(revision, b"%d" % revision) for revision in range(2, 1003)]), []
-    restore_etcd_snapshot(io.BytesIO(content), tmp_path / "new", tell=told.append, **PLACE)
+    restore_etcd_snapshot(io.BytesIO(content), tmp_path / "new", on_progress=told.append, **PLACE)
     assert told == sorted(told)
     assert len(set(told)) > 20
     assert 0.9 * len(content) < told[-1] <= len(content)
@@ -151,7 +151,7 @@ def test_memory_does_not_grow_with_the_values(tmp_path: Path) -> None:
     tracemalloc.start()
     try:
         with (tmp_path / "etcd.db").open("rb") as file:
-            restore_etcd_snapshot(file, tmp_path / "new", tell=lambda _: None, **PLACE)
+            restore_etcd_snapshot(file, tmp_path / "new", on_progress=lambda _: None, **PLACE)
         assert tracemalloc.get_traced_memory()[1] < 5_000_000
     finally:
         tracemalloc.stop()

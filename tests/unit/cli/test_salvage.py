@@ -13,7 +13,7 @@ from meteora.offline.recover import opened
 from meteora.raft import Change, ChangeKind, ConfChange, Entry, EntryKind, HardState
 from meteora.storage.data_directory import DataDirectory
 from meteora.storage.disk_thread import DiskThread
-from meteora.storage.legacy.log_migration import move_log_back
+from meteora.storage.legacy.log_migration import downgrade_log
 from meteora.storage.raft_log import RaftLog
 from tests.unit.cli.conftest import Run
 from tests.unit.cli.test_etcd_snapshot import changes_in, make_member
@@ -254,7 +254,7 @@ def test_warning_names_authentication(run: Run, root: Path) -> None:
 def test_log_in_the_earlier_format_is_reported_as_unread(run: Run, root: Path) -> None:
     write(root, 7, "cd")
     with closing(DataDirectory.open(root, 1)) as directory:
-        move_log_back(directory)
+        downgrade_log(directory)
     status, _, err = run("etcd-snapshot", "--salvage", "-d", str(root), "-")
     assert (status, "was not applied" in err, "adds nothing" in err) == (0, True, False)
 

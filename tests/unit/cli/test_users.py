@@ -10,7 +10,7 @@ import pytest
 
 from meteora.cli import commands
 from meteora.cli.parameters import EnvironmentOption
-from meteora.cli.users import _range, _words_of
+from meteora.cli.users import _format_permission, _range
 from meteora.client import Permission
 from tests.unit.cli.conftest import Run
 from tests.unit.client.remote import Remote
@@ -70,7 +70,7 @@ def test_a_range_that_is_given_twice_is_refused(run: Run) -> None:
     ],
 )
 def test_a_permission_in_words(permission: Permission, words: str) -> None:
-    assert _words_of(permission) == words
+    assert _format_permission(permission) == words
 
 
 @pytest.mark.parametrize("content", ["", "\nsecond line\n"])

@@ -508,7 +508,7 @@ def test_where_connections_are_turned_away_those_that_are_idle_are_ended() -> No
 
 
 def test_who_sends_too_much_ahead_is_cut_off_behind_the_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "MAX_AHEAD_BYTES", 1000)
+    monkeypatch.setattr(connection, "MAX_PIPELINED_BYTES", 1000)
 
     async def story() -> None:
         async with serving() as served, socket_to(served.port) as (reader, writer):
@@ -517,7 +517,7 @@ def test_who_sends_too_much_ahead_is_cut_off_behind_the_answer(monkeypatch: pyte
                 await asyncio.sleep(0.001)
             writer.write(GET * 100)
             (each,) = served.gateway.connections
-            while not each._is_flooded:
+            while not each._is_pipeline_full:
                 await asyncio.sleep(0.001)
             served.held.set()
             answer = await reader.read()
@@ -527,7 +527,7 @@ def test_who_sends_too_much_ahead_is_cut_off_behind_the_answer(monkeypatch: pyte
 
 
 def test_what_came_before_a_request_was_whole_counts_as_sent_ahead(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(connection, "MAX_AHEAD_BYTES", 1000)
+    monkeypatch.setattr(connection, "MAX_PIPELINED_BYTES", 1000)
     held = b"GET /held HTTP/1.1\r\nhost: test\r\n\r\n"
 
     async def story() -> None:
@@ -537,9 +537,9 @@ def test_what_came_before_a_request_was_whole_counts_as_sent_ahead(monkeypatch: 
                 await asyncio.sleep(0.001)
             writer.write(held * (600 // len(held)))
             (each,) = served.gateway.connections
-            while not (each._is_flooded or each._ahead):
+            while not (each._is_pipeline_full or each._ahead):
                 await asyncio.sleep(0.001)
-            assert each._is_flooded
+            assert each._is_pipeline_full
             served.held.set()
             assert (await reader.read()).count(b"HTTP/1.1") == 1
 
@@ -585,7 +585,7 @@ def test_a_large_answer_by_tls_waits_for_who_reads_slowly(tmp_path: Path, versio
         async with serving(tls) as served, socket_to(served.port, context) as (reader, writer):
             writer.write(b"GET /large HTTP/1.1\r\nhost: test\r\n\r\n")
             (each,) = await _connections(served)
-            while each._room is None:
+            while each._writable is None:
                 await asyncio.sleep(0.001)
             await reader.readuntil(b"\r\n\r\n")
             assert await reader.readexactly(LARGE_BYTES) == bytes(LARGE_BYTES)

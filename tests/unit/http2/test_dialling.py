@@ -10,7 +10,7 @@ import pytest
 import uvloop
 
 from meteora.http2 import dialling
-from meteora.http2.dialling import connect_protocol, first_to_connect, in_turns
+from meteora.http2.dialling import connect_protocol, first_to_connect, interleave_families
 
 HOSTS = ("127.0.0.1", "127.0.0.2", "127.0.0.3")
 
@@ -124,7 +124,7 @@ def test_all_reasons_are_told_if_they_differ() -> None:
 
 def test_families_take_turns_and_no_address_comes_twice() -> None:
     found = [(V6, "a"), (V6, "b"), (V6, "a"), (V6, "c"), (V4, "d"), (V4, "e")]
-    assert in_turns(found) == [(V6, "a"), (V4, "d"), (V6, "b"), (V4, "e"), (V6, "c")]
+    assert interleave_families(found) == [(V6, "a"), (V4, "d"), (V6, "b"), (V4, "e"), (V6, "c")]
 
 
 def test_protocol_hears_of_the_end_if_its_dialler_is_cancelled(run: Loops) -> None:

@@ -33,7 +33,7 @@ from meteora.http2.frames import (
     settings_frame,
 )
 from meteora.http2.headers import Field
-from meteora.http2.known_headers import MAX_BLOCK_BYTES, MAX_BLOCKS, MAX_ROUTES, KnownRoutes
+from meteora.http2.known_headers import MAX_BLOCK_BYTES, MAX_BLOCKS, MAX_ROUTES, RouteCache
 from meteora.http2.server import MAX_RESETS, MAX_STREAMS, WHOLE_BYTES
 from tests.polling import until
 from tests.unit.http2.peers import (
@@ -493,7 +493,7 @@ def test_malformed_header_ends_a_request_of_a_known_route(header: Header) -> Non
 
 
 def test_endpoint_caches_few_routes_and_no_long_one() -> None:
-    routes = KnownRoutes(Application().route)
+    routes = RouteCache(Application().route)
     for path in (*(b"/%d" % number for number in range(3 * MAX_ROUTES)), b"/" * MAX_BLOCK_BYTES):
         routes.meaning([Field(b":method", b"POST"), Field(b":scheme", b"http"), Field(b":path", path)])
     assert 0 < len(routes._routes) <= MAX_ROUTES

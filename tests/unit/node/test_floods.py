@@ -65,7 +65,7 @@ def test_follower_forwards_a_few_entries_while_none_is_applied(tmp_path):
 
 @pytest.mark.parametrize("steps", [0, BRIEF_STEPS, BRIEF_STEPS + 1], ids=["loop", "shared thread", "long thread"])
 def test_quiet_query_waits_for_a_few_queries_of_a_flood(tmp_path, monkeypatch, steps):
-    monkeypatch.setattr(reader, "ANSWERING_SECONDS", 1e9 if steps else 0)
+    monkeypatch.setattr(reader, "CACHED_READ_SLICE_SECONDS", 1e9 if steps else 0)
 
     def query(view, _):
         for _ in range(steps):

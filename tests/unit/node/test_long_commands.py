@@ -12,7 +12,7 @@ from meteora.node import loop, upkeep
 from meteora.node.lease.leases import GONE, UNDECIDED
 from meteora.node.watch import backpressure, watches
 from meteora.state.keyspace import reader
-from meteora.state.keyspace.dry_run import would_do
+from meteora.state.keyspace.dry_run import evaluate_read_only
 from meteora.state.keyspace.events import Selection
 from meteora.state.keyspace.history import Span
 from meteora.state.keyspace.query import Query
@@ -81,7 +81,9 @@ def test_compares_of_many_empty_ranges_are_no_brief_read(tmp_path, ranges, is_br
 
     async def story():
         async with with_many_keys(tmp_path, 0) as one:
-            results = await one.state_machine.reader.read_brief([lambda view, at: would_do(transaction, view, *at)])
+            results = await one.state_machine.reader.read_brief(
+                [lambda view, at: evaluate_read_only(transaction, view, *at)]
+            )
             assert bool(results) == is_brief
 
     asyncio.run(story())
@@ -211,7 +213,7 @@ def test_read_of_one_key_does_not_wait_for_one_of_many(tmp_path):
 
 
 def test_node_goes_on_between_long_reads_from_memory(tmp_path, monkeypatch):
-    monkeypatch.setattr(reader, "ANSWERING_SECONDS", 0)
+    monkeypatch.setattr(reader, "CACHED_READ_SLICE_SECONDS", 0)
     seen = []
 
     async def story():

@@ -105,7 +105,7 @@ async def made(request: Callable[[], Awaitable[object]]) -> None:
 async def until_persisting(one: Running) -> None:
     """Looks at every turn of the loop: a write to the disk may take only a few."""
     async with asyncio.timeout(10):
-        while not one.node.log_write.is_under_way:
+        while not one.node.log_write.is_in_progress:
             await asyncio.sleep(0)
 
 
@@ -793,7 +793,7 @@ def test_reads_that_come_together_ask_the_leader_once(tmp_path: Path) -> None:
         async with three(tmp_path) as trio:
             follower = trio.followers[0]
             # The read by which the node finds out how fresh its state is: one is due as soon as there is a leader.
-            await until(lambda: follower.node.staleness.whole_until is not None)
+            await until(lambda: follower.node.staleness.current_until is not None)
             trio.network.sent.clear()
             reads = [asyncio.ensure_future(follower.get(b"k")) for _ in range(100)]
             # On a machine that is busy they may be asked again later.
@@ -955,7 +955,7 @@ def test_a_stale_read_is_never_older_than_it_says(tmp_path: Path) -> None:
     async def run() -> None:
         async with three(tmp_path) as trio:
             reader = trio.followers[0]
-            await until(lambda: reader.node.staleness.whole_until is not None)
+            await until(lambda: reader.node.staleness.current_until is not None)
             trio.network.cut_off.add(reader.node.node_id)
             await trio.leader.put(b"missing", b"value")
             acknowledged_at = asyncio.get_running_loop().time()
@@ -975,7 +975,7 @@ def test_the_time_for_which_the_machine_was_suspended_counts_in_what_a_stale_rea
     async def run() -> None:
         nonlocal suspended_seconds
         async with running(tmp_path, Network(), clock=lambda: time.monotonic() + suspended_seconds) as one:
-            await until(lambda: one.node.staleness.whole_until is not None)
+            await until(lambda: one.node.staleness.current_until is not None)
             suspended_seconds = 3600.0
             read = await stale_read(one, b"k")
             assert read.age_milliseconds is not None
@@ -1004,7 +1004,7 @@ def test_a_node_that_follows_a_leader_learns_by_itself_that_its_state_is_whole(t
     async def run() -> None:
         async with three(tmp_path) as trio:
             began_at = asyncio.get_running_loop().time()
-            await until(lambda: all((each.node.staleness.whole_until or 0.0) > began_at for each in trio.nodes))
+            await until(lambda: all((each.node.staleness.current_until or 0.0) > began_at for each in trio.nodes))
 
     asyncio.run(run())
 
@@ -1076,7 +1076,7 @@ def test_a_leader_hands_over_to_the_one_that_was_named(tmp_path: Path) -> None:
     async def run() -> None:
         async with three(tmp_path) as trio:
             old, named = trio.leader, trio.followers[1]
-            await old.node.leadership.hand_over_to(named.node.node_id, soon())
+            await old.node.leadership.transfer_to(named.node.node_id, soon())
             assert (old.node.leader_id, named.node.leads) == (named.node.node_id, True)
 
     asyncio.run(run())
@@ -1085,7 +1085,7 @@ def test_a_leader_hands_over_to_the_one_that_was_named(tmp_path: Path) -> None:
 def test_who_does_not_lead_has_nothing_to_hand_over(tmp_path: Path) -> None:
     async def run() -> None:
         async with three(tmp_path) as trio:
-            handing_over = trio.followers[0].node.leadership.hand_over_to(trio.followers[1].node.node_id, soon())
+            handing_over = trio.followers[0].node.leadership.transfer_to(trio.followers[1].node.node_id, soon())
             assert isinstance(await error_of(handing_over), NotApplied)
 
     asyncio.run(run())
@@ -1096,7 +1096,7 @@ def test_a_leader_leads_on_and_says_that_it_is_not_sure_when_the_one_named_does_
         async with three(tmp_path) as trio:
             old, named = trio.leader, trio.followers[0].node.node_id
             trio.network.cut_off.add(named)
-            error = await error_of(old.node.leadership.hand_over_to(named, soon()))
+            error = await error_of(old.node.leadership.transfer_to(named, soon()))
             assert (type(error), old.node.leads) == (OutcomeUnknown, True)
             await old.put(b"k", b"v")
 
@@ -1108,7 +1108,7 @@ def test_a_hand_over_ends_when_another_one_than_was_named_leads(tmp_path: Path) 
         async with three(tmp_path) as trio:
             old, named, third = trio.leader, *trio.followers
             trio.network.cut_off.add(named.node.node_id)
-            handing_over = asyncio.create_task(old.node.leadership.hand_over_to(named.node.node_id, soon()))
+            handing_over = asyncio.create_task(old.node.leadership.transfer_to(named.node.node_id, soon()))
             await asyncio.sleep(0)
             # As if it had been told to campaign before; the others obey.
             me, other = old.node.node_id, third.node.node_id
@@ -1124,7 +1124,7 @@ def test_stopping_leaves_a_hand_over_to_a_named_node_in_doubt(tmp_path: Path) ->
         async with three(tmp_path) as trio:
             old, named = trio.leader, trio.followers[0].node.node_id
             trio.network.cut_off.add(named)
-            handing_over = asyncio.create_task(old.node.leadership.hand_over_to(named, soon()))
+            handing_over = asyncio.create_task(old.node.leadership.transfer_to(named, soon()))
             await asyncio.sleep(0)
             await old.node.stop()
             assert isinstance(await error_of(handing_over), OutcomeUnknown)
@@ -1217,11 +1217,11 @@ def test_a_tick_between_the_decision_to_write_and_its_first_step_takes_no_disk_f
     async def story(one: Running) -> None:
         await one.put(b"k")
         idle_until = one.node._loop.time() + 0.2
-        await until(lambda: one.node._loop.time() > idle_until and not one.node.log_write.is_under_way)
+        await until(lambda: one.node._loop.time() > idle_until and not one.node.log_write.is_in_progress)
         writing = asyncio.create_task(one.put(b"k"))
         await asyncio.sleep(0)  # It is queued, and the pass that takes it in is due.
         one.node._main_loop.run_pass()
-        assert one.node.log_write.is_under_way
+        assert one.node.log_write.is_in_progress
         one.node._upkeep._check_log_write()
         assert not one.node.log_write._is_slowness_logged
         await writing
@@ -1475,7 +1475,7 @@ def test_a_leader_that_is_removed_learns_it_and_another_one_leads(tmp_path: Path
 
 
 def test_who_was_removed_is_heard_out_and_then_forgotten(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(addresses, "FAREWELL_SECONDS", 0.1)
+    monkeypatch.setattr(addresses, "REMOVAL_GRACE_SECONDS", 0.1)
 
     async def run() -> None:
         async with three(tmp_path) as trio:
@@ -1490,7 +1490,7 @@ def test_who_was_removed_is_heard_out_and_then_forgotten(tmp_path: Path, monkeyp
 def test_who_was_removed_is_heard_out_even_if_another_one_is_removed_meanwhile(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(addresses, "FAREWELL_SECONDS", 0.5)
+    monkeypatch.setattr(addresses, "REMOVAL_GRACE_SECONDS", 0.5)
 
     async def run() -> None:
         network = Network()
@@ -1630,10 +1630,10 @@ def test_who_has_joined_anew_is_answered_although_the_end_of_the_one_before_is_y
 
 def test_of_many_that_are_not_known_the_first_is_forgotten(tmp_path: Path) -> None:
     async def story(one: Running) -> None:
-        for stranger in range(4, 4 + addresses.MAX_STRANGERS + 1):
+        for stranger in range(4, 4 + addresses.MAX_NON_MEMBERS + 1):
             one.node.inbox.introduced(2, 20, "elsewhere:7000")
             one.node.inbox.introduced(stranger, 1, "stranger:7000")
-        assert one.line.peers.keys() == {2, 3, *range(5, 5 + addresses.MAX_STRANGERS)}
+        assert one.line.peers.keys() == {2, 3, *range(5, 5 + addresses.MAX_NON_MEMBERS)}
         assert one.line.peers[2] == "elsewhere:7000"
 
     leaderless(tmp_path, story)
@@ -1668,7 +1668,7 @@ def test_the_level_is_raised_once_the_last_member_has_said_that_it_supports_it(t
             leader.node.inbox.introduced(one, 10 * one, "", OWN_RELEASE)
             leader.node.inbox.introduced(last, 10 * last, "")
             await leader.put(b"key")
-            assert leader.node.feature_level.current == leader.node.feature_level.to_come == 0
+            assert leader.node.feature_level.current == leader.node.feature_level.upcoming == 0
             with pytest.raises(ChangeRefused, match=f"must run release .*: node {last} runs an older release"):
                 leader.node.feature_level.ensure(SUPPORTED_LEVEL)
             leader.node.inbox.introduced(last, 10 * last, "", OWN_RELEASE)

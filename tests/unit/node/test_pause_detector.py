@@ -1,6 +1,6 @@
 import time
 
-from meteora.clocks import seconds_awake_or_not
+from meteora.clocks import boottime_seconds
 from meteora.node.pause_detector import PauseDetector
 
 
@@ -57,4 +57,4 @@ def test_who_ticked_too_often_owes_nothing() -> None:
 
 def test_the_clock_is_never_behind_one_that_stands_still_while_the_machine_is_suspended() -> None:
     awake_seconds = time.monotonic()
-    assert seconds_awake_or_not() >= awake_seconds
+    assert boottime_seconds() >= awake_seconds

@@ -105,9 +105,9 @@ def test_file_that_is_behind_has_no_spare_room(tmp_path):
     os.mkfifo(tmp_path / "pipe")
     reader = os.open(tmp_path / "pipe", os.O_RDONLY | os.O_NONBLOCK)
     with opened(tmp_path / "pipe") as file:
-        before = file.has_spare_room
+        before = file.has_spare_capacity
         file.write(b"x" * SPARE_WAITING_BYTES + b"\n")
-        after = file.has_spare_room
+        after = file.has_spare_capacity
         os.close(reader)
     assert (before, after) == (True, False)
 
@@ -116,7 +116,7 @@ def test_nearly_full_disk_has_no_spare_room_until_it_is_freed(tmp_path, monkeypa
     with monkeypatch.context() as patch:
         patch.setattr(os, "fstatvfs", lambda _: SimpleNamespace(f_frsize=4096, f_blocks=1000, f_bavail=99))
         with opened(tmp_path / "audit") as file:
-            assert not file.has_spare_room
+            assert not file.has_spare_capacity
             patch.undo()
             file.write(b"line\n")
-            wait_until(lambda: file.has_spare_room, "the file has seen the space")
+            wait_until(lambda: file.has_spare_capacity, "the file has seen the space")

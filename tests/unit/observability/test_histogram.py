@@ -1,6 +1,6 @@
 import pytest
 
-from meteora.observability.histogram import MEASURED_OF, CallCounts, Histogram
+from meteora.observability.histogram import SAMPLE_INTERVAL, CallCounts, Histogram
 
 
 @pytest.mark.parametrize(("value", "bucket"), [(0.0, 0), (1.0, 0), (1.5, 1), (2.0, 1), (3.0, 2)])
@@ -30,4 +30,4 @@ def test_calls_are_measured_apart_and_counted_by_their_status() -> None:
 
 
 def test_the_share_that_is_measured_is_a_power_of_two() -> None:
-    assert MEASURED_OF & (MEASURED_OF - 1) == 0
+    assert SAMPLE_INTERVAL & (SAMPLE_INTERVAL - 1) == 0

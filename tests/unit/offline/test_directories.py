@@ -50,7 +50,7 @@ def test_volume_over_a_running_restore_stays_intact(tmp_path, content):
         (data / "identity").write_text("precious")
 
     with pytest.raises(DirectoryMoved):
-        restore(content, data, tell=mount)
+        restore(content, data, on_progress=mount)
     assert [(path.name, path.read_text()) for path in data.iterdir()] == [("identity", "precious")]
 
 

@@ -325,7 +325,7 @@ def test_after_a_crash_on_the_way_it_is_gone_on_with_into_the_same_cluster(
     crashed = crashed_after(root, steps, tmp_path / "crashed")
     begun = identity(crashed)
     with opened(crashed) as new_cluster:
-        assert new_cluster.prospect.was_begun
+        assert new_cluster.prospect.is_resumed
         assert new_cluster.make() == begun.cluster_id
     found = Found(crashed)
     assert (found.is_alone, found.identity.recovering, len(found.keys)) == (True, False, 4)

@@ -34,15 +34,17 @@ from tests.unit.state.state_machines import entry_of, everything_in, opened, put
 
 pytestmark = [pytest.mark.long, pytest.mark.usefixtures("no_leaks")]
 
-Tell = Callable[[int], object]
+ReportProgress = Callable[[int], object]
 
 
 def quiet(position_bytes: int) -> None:
     """Nobody looks."""
 
 
-def restore(content: bytes, root: Path, node_id: int = 1, tell: Tell = quiet) -> Read:
-    return restore_backup(file_of(content), root, node_id=node_id, kv_address="new:1", raft_address="new:2", tell=tell)
+def restore(content: bytes, root: Path, node_id: int = 1, on_progress: ReportProgress = quiet) -> Read:
+    return restore_backup(
+        file_of(content), root, node_id=node_id, kv_address="new:1", raft_address="new:2", on_progress=on_progress
+    )
 
 
 @pytest.fixture
@@ -273,7 +275,7 @@ def test_while_it_is_under_way_no_other_process_gets_into_the_directory(content:
         with pytest.raises(DataDirectoryError, match="is not empty"):
             restore(content, root)
 
-    restore_backup(Meeting(content, disturb), root, node_id=1, kv_address="a:1", raft_address="a:2", tell=quiet)
+    restore_backup(Meeting(content, disturb), root, node_id=1, kv_address="a:1", raft_address="a:2", on_progress=quiet)
     DataDirectory.open(root, 1).close()
 
 
@@ -296,7 +298,7 @@ def test_of_two_restores_that_both_found_it_empty_one_is_refused_and_disturbs_no
 
 class Unreadable(io.BytesIO):
     def read(self, size: int | None = -1, /) -> bytes:
-        if self.tell() > 200:
+        if self.on_progress() > 200:
             raise OSError(errno.EIO, "I/O error")
         return super().read(size)
 
@@ -304,7 +306,7 @@ class Unreadable(io.BytesIO):
 def test_a_backup_that_cannot_be_read_is_named_and_not_the_directory(content: bytes, tmp_path: Path) -> None:
     with pytest.raises(BackupDamaged, match=r"it can't be read at byte [0-9]+: I/O error"):
         restore_backup(
-            Unreadable(content), tmp_path / "new", node_id=1, kv_address="a:1", raft_address="a:2", tell=quiet
+            Unreadable(content), tmp_path / "new", node_id=1, kv_address="a:1", raft_address="a:2", on_progress=quiet
         )
     assert not (tmp_path / "new").exists()
 
@@ -326,7 +328,7 @@ def test_a_full_disk_leaves_nothing(content: bytes, tmp_path: Path, monkeypatch:
     def no_room(*_: object) -> None:
         raise DiskFull("no room")
 
-    monkeypatch.setattr("meteora.storage.snapshot_files.refuse_without_room", no_room)
+    monkeypatch.setattr("meteora.storage.snapshot_files.require_free_space", no_room)
     with pytest.raises(DiskFull):
         restore(content, tmp_path / "new")
     assert not (tmp_path / "new").exists()

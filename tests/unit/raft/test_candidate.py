@@ -518,10 +518,10 @@ def test_a_leader_that_was_unseated_replaces_what_nobody_else_had() -> None:
 def test_who_is_not_the_node_that_is_meant_by_its_id_does_not_campaign() -> None:
     network = cluster([1])
     raw = network[1].raw
-    raw.set_stranger(is_stranger=True)
+    raw.set_non_member(is_non_member=True)
     network.campaign(1)
     assert raw.role is RoleName.FOLLOWER
-    raw.set_stranger(is_stranger=False)
+    raw.set_non_member(is_non_member=False)
     network.campaign(1)
     assert raw.role is RoleName.LEADER
 
@@ -529,9 +529,9 @@ def test_who_is_not_the_node_that_is_meant_by_its_id_does_not_campaign() -> None
 def test_who_is_not_the_node_that_is_meant_by_its_id_votes_for_nobody() -> None:
     network = cluster([1, 2, 3])
     network.crash(3)
-    network[2].raw.set_stranger(is_stranger=True)
+    network[2].raw.set_non_member(is_non_member=True)
     network.campaign(1)
     assert network[1].role is RoleName.PRE_CANDIDATE
-    network[2].raw.set_stranger(is_stranger=False)
+    network[2].raw.set_non_member(is_non_member=False)
     network.campaign(1)
     assert network[1].role is RoleName.LEADER

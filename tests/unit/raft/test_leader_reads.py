@@ -146,11 +146,11 @@ def test_a_follower_that_is_a_majority_of_only_the_old_voters_needs_a_round() ->
     assert asked_by(member, 2) == {MessageKind.HEARTBEAT}
 
 
-@pytest.mark.parametrize(("is_stranger", "log_term"), [(False, 7), (True, 0)])
-def test_a_follower_names_its_term_unless_it_is_a_stranger(is_stranger: bool, log_term: int) -> None:
+@pytest.mark.parametrize(("is_non_member", "log_term"), [(False, 7), (True, 0)])
+def test_a_follower_names_its_term_unless_it_is_a_stranger(is_non_member: bool, log_term: int) -> None:
     member = lone_member()
     member.heard(MessageKind.HEARTBEAT, 2, term=7)
-    member.raw.set_stranger(is_stranger=is_stranger)
+    member.raw.set_non_member(is_non_member=is_non_member)
     member.raw.read_index(b"r")
     assert member.work() == [Message(MessageKind.READ_INDEX, 1, 2, log_term=log_term, context=b"r")]
 

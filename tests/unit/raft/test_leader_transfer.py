@@ -6,7 +6,7 @@ import pytest
 
 from meteora.raft import Change, ChangeKind, ConfChange, MessageKind, RoleName
 from meteora.raft.errors import ProposalDropped
-from meteora.raft.leader import ANSWER_TICKS
+from meteora.raft.leader import RESPONSE_TICKS
 from tests.raft_network import Network, acknowledge, cluster
 from tests.unit.raft.leaders import replicating_leader
 
@@ -37,7 +37,7 @@ def pending_transfer_to_3() -> Network:
 def test_silent_member_is_still_heard_but_not_responsive() -> None:
     network = led_by_1()
     network.isolate(2)
-    network.tick(ANSWER_TICKS + 1)
+    network.tick(RESPONSE_TICKS + 1)
     assert (network[1].raw.heard - {1}, network[1].raw.responsive - {1}) == ({2, 3}, {3})
     assert network[3].raw.responsive == set()
 

@@ -45,7 +45,7 @@ def request_of(node: Node, service: str, method: str, **metadata: str) -> Reques
     """Return the request of a call with a task."""
     call: Any = Stranger(**metadata)
     request = Request(policy_of(node), rpc_of(service, method), call.metadata, call.time_remaining(), call.stream)
-    request.attach(call, takes_members=False)
+    request.attach(call, accepts_members=False)
     return request
 
 
@@ -104,7 +104,7 @@ class Served:
     def __init__(self, node: Node, add: Callable[[Any, Any], None], service: object, *, forwards: bool = True) -> None:
         self.policy = policy_of(node, forwards=forwards)
         self._server = RpcServer("127.0.0.1", 0, 1 << 20)
-        PolicyServer(self._server, self.policy, takes_members=False).serve(add, service)
+        PolicyServer(self._server, self.policy, accepts_members=False).serve(add, service)
 
     def __getattr__(self, method: str) -> Callable[[Any, Any], Awaitable[Any]]:
         methods = self._server._application.methods

@@ -26,7 +26,7 @@ CLIENTS = 5
 @pytest.fixture
 def small(monkeypatch):
     """Bounds that a few writes reach."""
-    monkeypatch.setattr(kept_results, "MAX_RESULTS_OF_CLIENT", 4)
+    monkeypatch.setattr(kept_results, "MAX_RESULTS_PER_CLIENT", 4)
     monkeypatch.setattr(sessions, "MAX_RESULTS", 12)
 
 
@@ -113,7 +113,7 @@ def test_retry_is_never_applied_and_gets_the_first_result(tmp_path, seed):
 
 
 def test_results_go_with_their_client_and_beyond_the_bound(monkeypatch):
-    monkeypatch.setattr(kept_results, "MAX_RESULTS_OF_CLIENT", 3)
+    monkeypatch.setattr(kept_results, "MAX_RESULTS_PER_CLIENT", 3)
     results = KeptResults([(1, 5), (2, 1), (2, 2)])
     results.keep(1, 3, b"")
     results.keep(1, 4, b"")

@@ -1,6 +1,6 @@
 """Which parts of a database are merged."""
 
-from meteora.state.reclaiming import merging_bytes, parts_to_merge
+from meteora.state.reclaiming import compaction_space_bytes, ranges_to_compact
 from meteora.state.records import END
 from meteora.storage.rocks import MERGE_BYTES, Table
 
@@ -13,11 +13,11 @@ LOWEST = [table(6, b"a", b"f"), table(6, b"g", b"m"), table(6, b"n", b"z")]
 
 
 def parts(*tables: Table) -> list[tuple[bytes, bytes]]:
-    return list(parts_to_merge([*LOWEST, *tables]))
+    return list(ranges_to_compact([*LOWEST, *tables]))
 
 
 def test_empty_database_has_no_parts() -> None:
-    assert list(parts_to_merge([])) == []
+    assert list(ranges_to_compact([])) == []
 
 
 def test_merged_database_has_no_parts() -> None:
@@ -33,17 +33,17 @@ def test_parts_cover_all_keys() -> None:
 
 
 def test_deletions_in_the_lowest_level_itself_count() -> None:
-    assert list(parts_to_merge([table(6, b"a", b"f", deletions=3), LOWEST[1]])) == [(b"", b"g")]
+    assert list(ranges_to_compact([table(6, b"a", b"f", deletions=3), LOWEST[1]])) == [(b"", b"g")]
 
 
 def test_tables_of_level_0_are_merged_with_one_another() -> None:
-    assert list(parts_to_merge([table(0, b"a", b"f"), table(0, b"a", b"f")]))
+    assert list(ranges_to_compact([table(0, b"a", b"f"), table(0, b"a", b"f")]))
 
 
 def test_small_database_needs_its_own_size_to_merge() -> None:
-    assert merging_bytes([*LOWEST, table(0, b"h", b"i")], base_level=6) == 40
+    assert compaction_space_bytes([*LOWEST, table(0, b"h", b"i")], base_level=6) == 40
 
 
 def test_large_database_needs_one_step_to_merge() -> None:
     tables = [table(0, b"a", b"z"), table(6, b"a", b"z", size_bytes=50 * MERGE_BYTES)]
-    assert merging_bytes(tables, base_level=4) == MERGE_BYTES
+    assert compaction_space_bytes(tables, base_level=4) == MERGE_BYTES

@@ -16,7 +16,7 @@ from meteora.state.keyspace import history
 from meteora.state.keyspace.transaction import FROM_KEY, Delete, Transaction
 from meteora.storage import rocks
 from meteora.storage.disk_space import DiskSpace
-from meteora.storage.rocks import KEY_VALUE, MAX_UNMERGED_TABLES, Rocks
+from meteora.storage.rocks import KEY_VALUE, MAX_LEVEL0_TABLES, Rocks
 from meteora.storage.throttle import Abandoned
 from tests.polling import wait_until
 from tests.unit.state.keyspace.test_store import Replica, transact
@@ -40,7 +40,7 @@ def wait_for_merge(db):
 @pytest.fixture
 def replica(tmp_path, monkeypatch):
     """A state whose delete stages some thirty writes."""
-    monkeypatch.setattr(database, "UNMERGED_AFTER_BYTES", 1)
+    monkeypatch.setattr(database, "SUSPEND_COMPACTION_AFTER_BYTES", 1)
     monkeypatch.setattr(history, "MAX_CHANGES_BYTES", 2_000)
     replica = Replica(tmp_path / "kv")
     replica.run(raise_level(LEVEL_OF_REVISIONS), *(put(b"%04d" % number, b"v" * 20) for number in range(1_100)))
@@ -68,16 +68,16 @@ def test_merges_wait_for_a_delete_but_stall_no_write(replica):
     def note(db):
         tables.append(unmerged(db))
         assert not db.write_delay_seconds(1)
-        if tables[-1] > MAX_UNMERGED_TABLES:
+        if tables[-1] > MAX_LEVEL0_TABLES:
             wait_for_merge(db)
 
     delete_with_flushes(replica, note)
-    assert tables[:MAX_UNMERGED_TABLES] == list(range(1, MAX_UNMERGED_TABLES + 1))
+    assert tables[:MAX_LEVEL0_TABLES] == list(range(1, MAX_LEVEL0_TABLES + 1))
     wait_for_merge(replica.machine.database.rocks)
 
 
 def test_merges_go_on_beside_a_small_delete(replica, monkeypatch):
-    monkeypatch.setattr(database, "UNMERGED_AFTER_BYTES", 1 << 20)
+    monkeypatch.setattr(database, "SUSPEND_COMPACTION_AFTER_BYTES", 1 << 20)
     delete_with_flushes(replica, wait_for_merge)
 
 
@@ -109,9 +109,9 @@ def test_merges_resume_after_a_delete_that_fails(replica, error):
 
 
 def test_write_stall_resumes_merges(tmp_path, monkeypatch):
-    monkeypatch.setattr(rocks, "MAX_UNMERGED_TABLES", 1_000)
+    monkeypatch.setattr(rocks, "MAX_LEVEL0_TABLES", 1_000)
     with closing(Rocks(tmp_path / "kv", KEY_VALUE)) as db:
-        db.suspend_merges()
+        db.suspend_compactions()
         # A flush would wait rather than cause a stall. An ingested table does not.
         for number in range(DELAYED_AT + 1):
             with closing(rocks.TableWriter(tmp_path / "table", KEY_VALUE)) as table:
@@ -119,7 +119,7 @@ def test_write_stall_resumes_merges(tmp_path, monkeypatch):
                 (path := tmp_path / f"{number}.sst").write_bytes(b"".join(table.contents()))
             db.ingest(path)
         assert db.write_delay_seconds(1)
-        db.suspend_merges()
+        db.suspend_compactions()
         wait_until(lambda: not db.write_delay_seconds(1), "the stall ends", 30)
 
 
@@ -127,7 +127,7 @@ KILLED = """
 import os, pathlib, signal, sys
 from meteora.storage.rocks import KEY_VALUE, Rocks, WriteBatch
 db = Rocks(pathlib.Path(sys.argv[1]), KEY_VALUE)
-db.suspend_merges()
+db.suspend_compactions()
 for _ in range(8):
     batch = WriteBatch()
     batch.put(b"key", b"value")

@@ -12,7 +12,7 @@ from meteora.state.check import check_state
 from meteora.state.command import Command, CommandKind, raise_level
 from meteora.state.machine import StateMachine
 from meteora.state.result import Outcome
-from meteora.state.users import Access, Change, Permission, Role, Token, User, Users, take_record
+from meteora.state.users import Access, Change, Permission, Role, Token, User, Users, load_auth_record
 from meteora.storage.rocks import KEY_VALUE, Rocks, WriteBatch
 from tests.unit.state.state_machines import entry_of, everything_in, opened, put
 
@@ -178,7 +178,7 @@ def test_a_change_that_can_not_be_read_is_corruption(data: bytes) -> None:
 )
 def test_a_record_that_can_not_be_read_is_corruption(key: bytes, record: bytes) -> None:
     with pytest.raises(Corruption):
-        take_record(Users(), key, record)
+        load_auth_record(Users(), key, record)
 
 
 def test_a_check_of_the_state_reads_users_and_tells_what_is_damaged(tmp_path: Path) -> None:

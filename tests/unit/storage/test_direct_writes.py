@@ -174,7 +174,7 @@ def test_only_the_newest_segment_and_those_ahead_keep_a_direct_descriptor(tmp_pa
         for index in range(1, 12):
             write(segments, entries_of(index, index))
             if segments.number_without_successor:
-                segments.make_ahead()
+                segments.preallocate_segment()
         *older, newest = segments._files.values()
         assert {each.direct for each in older} == {None}
         assert None not in [each.direct for each in (newest, *segments._ahead)]

@@ -69,9 +69,9 @@ def crashes(monkeypatch: pytest.MonkeyPatch, fsyncs: int, work: Callable[[], obj
 def test_lifting_the_bar_leaves_nothing(tmp_path: Path, layout: str) -> None:
     write_files(tmp_path, {"member/snap/db": b"", "elsewhere/0.wal": b""})
     before = sorted(tmp_path.rglob("*"))
-    etcd_files.bar(tmp_path, tmp_path / "elsewhere", layout)
-    assert (tmp_path / "elsewhere" / etcd_files.BARS[FLAT]).exists()
-    etcd_files.lift_bar(tmp_path, tmp_path / "elsewhere")
+    etcd_files.write_guard_file(tmp_path, tmp_path / "elsewhere", layout)
+    assert (tmp_path / "elsewhere" / etcd_files.GUARD_FILES[FLAT]).exists()
+    etcd_files.remove_guard_file(tmp_path, tmp_path / "elsewhere")
     assert sorted(tmp_path.rglob("*")) == before
 
 
@@ -79,11 +79,11 @@ def test_setting_aside_survives_each_crash(tmp_path: Path, monkeypatch: pytest.M
     for fsyncs in count():
         root = tmp_path / str(fsyncs)
         write_files(root, OF_ETCD)
-        etcd_files.bar(root, None, NESTED)
+        etcd_files.write_guard_file(root, None, NESTED)
         has_crashed = crashes(
             monkeypatch, fsyncs, lambda root=root: etcd_files.set_etcd_aside(root, root / "member/etcd-1")
         )
-        assert etcd_files.is_barred(root)
+        assert etcd_files.has_guard_file(root)
         etcd_files.set_etcd_aside(root, root / "member/etcd-1")
         assert files_in(root / "member/etcd-1") == OF_ETCD
         assert not etcd_files.has_etcd_data(root)
@@ -152,7 +152,7 @@ def test_log_on_a_bind_mount_is_set_aside_in_its_own_directory(tmp_path: Path) -
         ([f"log/{0:016}-{0:016}.wal"], "log"),
         (["etcd-20260101-000000/member/snap/db"], "etcd-20260101-000000/member/snap"),
         (["etcd-20260101-000000/member/snap/db", "reset-20260102-000000/identity"], ""),
-        ([f"member/wal/{etcd_files.BARS[FLAT]}", "member/snap/db", "before.db"], ""),
+        ([f"member/wal/{etcd_files.GUARD_FILES[FLAT]}", "member/snap/db", "before.db"], ""),
         (["member/METEORA"], "member/METEORA"),
         (["member/member.bak/METEORA"], "member/member.bak/METEORA"),
         (["member/.member/snap/db"], "member/.member/snap"),

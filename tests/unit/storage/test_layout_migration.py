@@ -15,8 +15,8 @@ import pytest
 
 from meteora.errors import DataDirectoryError, DirectoryDamaged, DirectoryMoved
 from meteora.storage.data_directory import DataDirectory
-from meteora.storage.directory_lock import held_still
-from meteora.storage.etcd_files import BARS, LOG, MARK
+from meteora.storage.directory_lock import lock_read_only
+from meteora.storage.etcd_files import GUARD_FILES, LOG, MARK
 from meteora.storage.layout import FLAT, NESTED
 from meteora.storage.layout_migration import flatten_store, nest_store
 from meteora.testing.renames import Renames
@@ -95,7 +95,7 @@ def test_other_commands_keep_either_layout(tmp_path: Path) -> None:
         before = data_in(root)
         with closing(DataDirectory.open(root, 1)) as directory:
             assert directory.cluster_id == 7
-        with held_still(root) as lock:
+        with lock_read_only(root) as lock:
             assert lock.path.samefile(root / layout)
         assert data_in(root) == before
 
@@ -115,8 +115,8 @@ def test_either_move_ends_one_that_has_crashed(root: Path, first: Callable, then
             break
         if seed is not None:
             renames.lose_power(Random(seed))
-        (bar,) = (copy / LOG).glob("*.wal")
-        if bar.name == BARS[FLAT]:
+        (guard,) = (copy / LOG).glob("*.wal")
+        if guard.name == GUARD_FILES[FLAT]:
             assert data_in(copy) | {"has-member": b""} == flat, "an earlier release would start without all data"
         assert_whole_or_refused(copy)
         then(copy)
@@ -186,7 +186,7 @@ def test_printed_commands_move_to_a_volume_and_back(root: Path, mount: Callable,
     write_files(root, {"catching-up": b""})  # The node runs on after the warning.
     before = data_in(root)
     assert run_advice(caplog.records[-1].msg.fields["remedy"]) == 0
-    assert (root / LOG / BARS[NESTED]).exists(), "an earlier release would start empty"
+    assert (root / LOG / GUARD_FILES[NESTED]).exists(), "an earlier release would start empty"
     assert cluster_at_start(root) == 7
     assert (root / NESTED / "catching-up").exists()
     with pytest.raises(DataDirectoryError, match="persistent disk") as refusal:

@@ -158,12 +158,12 @@ def test_segment_is_made_ahead_while_the_next_one_begins(tmp_path: Path) -> None
 
     class Files(dict[int, SegmentFile]):
         def __setitem__(self, number: int, file: SegmentFile) -> None:
-            segments.make_ahead()
+            segments.preallocate_segment()
             super().__setitem__(number, file)
 
     segments = opened(SegmentFolder(tmp_path))
     write(segments, entries_of(1, 1))
-    segments.make_ahead()
+    segments.preallocate_segment()
     segments._files = Files(segments._files)
     for index in range(2, 8):
         write(segments, entries_of(index, index))

@@ -20,8 +20,8 @@ from meteora.storage.snapshot_files import (
     make_empty,
     new_digest,
     read_manifest,
-    refuse_without_room,
     remove,
+    require_free_space,
     table_path,
     write_manifest,
 )
@@ -102,7 +102,7 @@ def test_a_disk_that_is_nearly_full_gets_no_snapshot(tmp_path: Path, monkeypatch
     usage = shutil.disk_usage(tmp_path)
     room = usage._replace(total=100 * TABLE_BYTES, free=5 * TABLE_BYTES + TABLE_BYTES)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: room)
-    refuse_without_room(tmp_path, TABLE_BYTES)
+    require_free_space(tmp_path, TABLE_BYTES)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: room._replace(free=room.free - 1))
     with pytest.raises(DiskFull, match="Make room"):
         TablesWriter(tmp_path, Throttle(), new_table).write(PAIRS)

@@ -136,7 +136,7 @@ def test_work_that_was_abandoned_ends_at_the_next_pause_and_so_does_work_without
     throttle.abandon()
     with pytest.raises(Abandoned):
         throttle.pause()
-    disk.lose_power_after(1, of_snapshots_only=True)
+    disk.lose_power_after(1, snapshot_steps_only=True)
     with pytest.raises(PowerLost):
         SimulatedThrottle(disk).pause()
 

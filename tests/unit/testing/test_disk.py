@@ -78,7 +78,7 @@ def test_log_that_is_none_of_the_possible_ones_is_damage(tmp_path: Path) -> None
     disk = Disk(Random(1), tmp_path / "root")
     written(disk, append(1, 2))
     disk.log_files.make(1, BLOCK_BYTES)
-    disk.lose_power_after(1, of_snapshots_only=False)
+    disk.lose_power_after(1, snapshot_steps_only=False)
     with pytest.raises(PowerLost):
         disk.step()
     disk.crash()
@@ -142,7 +142,7 @@ def test_when_the_power_is_lost_the_disk_stays_as_it_is_at_that_step(tmp_path: P
     disk = Disk(Random(3), tmp_path / "root")
     file = disk.root / "file"
     file.write_bytes(b"before")
-    disk.lose_power_after(2, of_snapshots_only=True)
+    disk.lose_power_after(2, snapshot_steps_only=True)
     disk.step()
     with pytest.raises(PowerLost):
         disk.step()
@@ -157,7 +157,7 @@ def test_when_the_power_is_lost_the_disk_stays_as_it_is_at_that_step(tmp_path: P
 def test_power_that_is_lost_in_what_is_done_about_snapshots_is_not_lost_in_anything_else(tmp_path: Path) -> None:
     disk = Disk(Random(1), tmp_path / "root")
     segments = opened(disk)
-    disk.lose_power_after(1, of_snapshots_only=True)
+    disk.lose_power_after(1, snapshot_steps_only=True)
     first = append(1, 1)
     segments.write_all([(first.state, first.entries)])
     with pytest.raises(PowerLost):

@@ -102,7 +102,7 @@ def elect(seen: Invariants, leader: Node, voters: Sequence[Node]) -> None:
     """These vote for a node, which leads its term from then on."""
     vote(seen, leader, voters)
     leader.is_leader = True
-    seen.look_at(leader)
+    seen.check_member(leader)
 
 
 def commit(seen: Invariants, nodes: Sequence[Node], *terms: int) -> None:
@@ -112,10 +112,10 @@ def commit(seen: Invariants, nodes: Sequence[Node], *terms: int) -> None:
         node.term = terms[-1]
         node.holds(*entries)
         seen.appended(node, entries, 0, HardState(node.term))
-        seen.goes_on_from(node, 0)
+        seen.resumes_from(node, 0)
     elect(seen, nodes[0], nodes[1:])
     nodes[0].log = log_of(*entries, committed=len(terms), applied=len(terms))
-    seen.look_at(nodes[0])
+    seen.check_member(nodes[0])
     seen.applied(nodes[0], entries, [])
 
 
@@ -127,7 +127,7 @@ def test_two_leaders_of_one_term_are_reported(seen: Invariants, nodes: list[Node
     elect(seen, one, nodes[1:])
     two.is_leader = True
     with pytest.raises(Violation, match="election safety: n1#1 and n2#1 both lead term 1"):
-        seen.look_at(two)
+        seen.check_member(two)
 
 
 @pytest.mark.parametrize(
@@ -138,7 +138,7 @@ def test_two_nodes_that_speak_as_the_leader_of_one_term_are_reported(
 ) -> None:
     one, two, _ = nodes
     seen.sent(one, one.says(kind))
-    with pytest.raises(Violation, match="one leader speaks for a term: n2#1"):
+    with pytest.raises(Violation, match="one leader sends in a term: n2#1"):
         seen.sent(two, two.says(kind))
 
 
@@ -162,7 +162,7 @@ def test_a_leader_without_the_votes_of_the_old_voters_is_reported(seen: Invarian
 def test_a_node_that_speaks_for_another_one_that_leads_is_reported(seen: Invariants, nodes: list[Node]) -> None:
     one, two, _ = nodes
     elect(seen, one, nodes[1:])
-    with pytest.raises(Violation, match="one leader speaks for a term: n2#1"):
+    with pytest.raises(Violation, match="one leader sends in a term: n2#1"):
         seen.sent(two, two.says(MessageKind.APPEND))
 
 
@@ -211,7 +211,7 @@ def test_a_committed_entry_that_changes_is_reported(seen: Invariants, nodes: lis
     other.term = 2
     other.log = log_of(*entries_of(1, 2), committed=2)
     with pytest.raises(Violation, match="leader completeness: n2#1 takes 2@2 for committed, others 2@1"):
-        seen.look_at(other)
+        seen.check_member(other)
 
 
 def test_a_leader_without_a_committed_entry_is_reported(seen: Invariants, nodes: list[Node]) -> None:
@@ -228,7 +228,7 @@ def test_late_leader_needs_no_entry_that_a_later_term_has_committed(seen: Invari
     vote(seen, late, others[1:])
     commit(seen, others, 3)
     late.is_leader = True
-    seen.look_at(late)
+    seen.check_member(late)
 
 
 def test_an_entry_of_an_earlier_term_that_is_committed_by_counting_is_reported(
@@ -238,8 +238,8 @@ def test_an_entry_of_an_earlier_term_that_is_committed_by_counting_is_reported(
     leader.term = 2
     elect(seen, leader, nodes[1:])
     leader.log = log_of(*entries_of(1), committed=1)
-    with pytest.raises(Violation, match="only the own term is committed by counting: n1#1"):
-        seen.look_at(leader)
+    with pytest.raises(Violation, match="only the current term commits by counting: n1#1"):
+        seen.check_member(leader)
 
 
 def test_an_entry_that_is_committed_on_the_disk_of_a_minority_is_reported(seen: Invariants, nodes: list[Node]) -> None:
@@ -248,7 +248,7 @@ def test_an_entry_that_is_committed_on_the_disk_of_a_minority_is_reported(seen: 
     elect(seen, leader, nodes[1:])
     leader.log = log_of(*entries_of(1), committed=1)
     with pytest.raises(Violation, match=r"committed means durable on a majority: n1#1 commits 1@1, on disk at \[1\]"):
-        seen.look_at(leader)
+        seen.check_member(leader)
 
 
 def test_an_entry_that_is_committed_without_the_old_voters_is_reported(seen: Invariants, nodes: list[Node]) -> None:
@@ -259,21 +259,21 @@ def test_an_entry_that_is_committed_without_the_old_voters_is_reported(seen: Inv
     elect(seen, leader, [two, three])
     leader.log = log_of(*entries_of(1), committed=1)
     with pytest.raises(Violation, match=r"committed means durable on a majority: n1#1 .* on disk at \[1, 2\]"):
-        seen.look_at(leader)
+        seen.check_member(leader)
 
 
 def test_marks_of_a_log_that_are_out_of_order_are_reported(seen: Invariants, nodes: list[Node]) -> None:
     commit(seen, nodes, 1, 1)
     nodes[0].log.applied = 3
     with pytest.raises(Violation, match="applied within committed within the log: n1#1: applied=3 committed=2"):
-        seen.look_at(nodes[0])
+        seen.check_member(nodes[0])
 
 
 def test_a_commit_index_beyond_the_end_of_the_log_is_reported(seen: Invariants, nodes: list[Node]) -> None:
     commit(seen, nodes, 1, 1)
     nodes[0].log.committed = 3
     with pytest.raises(Violation, match="applied within committed within the log: n1#1: applied=2 committed=3"):
-        seen.look_at(nodes[0])
+        seen.check_member(nodes[0])
 
 
 @pytest.mark.parametrize("mark", ["term", "committed", "applied"])
@@ -285,7 +285,7 @@ def test_a_term_a_commit_index_or_an_applied_index_that_falls_is_reported(
     node.log = log_of(*entries_of(1, 2), committed=1 + (mark != "committed"), applied=1 + (mark == "term"))
     node.term -= mark == "term"
     with pytest.raises(Violation, match=r"nothing goes back: n1#1: .* from \(2, 2, 2\)"):
-        seen.look_at(node)
+        seen.check_member(node)
 
 
 # Votes, terms and acknowledgements: what is said is on the disk, and a restart forgets nothing
@@ -325,7 +325,7 @@ def test_a_term_that_falls_over_a_restart_is_reported(seen: Invariants, nodes: l
     seen.sent(node, node.says(MessageKind.VOTE_RESPONSE, to=2))
     seen.restarted(node)
     node.term = 4
-    with pytest.raises(Violation, match="terms never fall: n1#1 spoke in term 5, is in 4"):
+    with pytest.raises(Violation, match="terms never decrease: n1#1 spoke in term 5, is in 4"):
         seen.restarted(node)
 
 
@@ -367,10 +367,10 @@ def test_a_membership_change_that_does_not_wait_for_the_one_before_is_reported(
 
 def test_members_that_differ_at_one_applied_index_are_reported(seen: Invariants, nodes: list[Node]) -> None:
     one, two, _ = nodes
-    seen.look_at(one)
+    seen.check_member(one)
     two.configuration = Configuration.of([1, 2])
     with pytest.raises(Violation, match="same index, same members: n2#1"):
-        seen.look_at(two)
+        seen.check_member(two)
 
 
 # Applied entries
@@ -401,9 +401,9 @@ def test_a_state_machine_goes_on_from_what_a_crash_or_a_snapshot_has_left_it(
     one, two, _ = nodes
     entries = entries_of(1, 1, 1)
     seen.applied(one, entries, [])
-    seen.goes_on_from(one, 1)
+    seen.resumes_from(one, 1)
     seen.applied(one, entries[1:], [])
-    seen.goes_on_from(two, 2)
+    seen.resumes_from(two, 2)
     seen.applied(two, entries[2:], [])
     assert seen.violation is None
 
@@ -447,7 +447,7 @@ def test_states_that_differ_at_one_applied_index_are_reported(seen: Invariants, 
 
 def test_a_log_that_is_cut_where_it_is_not_committed_is_reported(seen: Invariants, nodes: list[Node]) -> None:
     commit(seen, nodes, 1, 1)
-    with pytest.raises(Violation, match="committed before it is cut: n1#1 begins its log after 3@1; 2 is committed"):
+    with pytest.raises(Violation, match="committed before compacted: n1#1 begins its log after 3@1; 2 is committed"):
         seen.cut(nodes[0], Base(3, 1), None)
 
 
@@ -456,20 +456,20 @@ def test_a_log_that_begins_beyond_what_is_committed_is_reported(seen: Invariants
     ahead = MemoryLog(entries_of(1, 1, 1))
     ahead.compact(3)
     nodes[1].log = Log(ahead, committed=3, applied=3)
-    with pytest.raises(Violation, match="committed before it is cut: the log of n2#1 begins after 3"):
-        seen.look_at(nodes[1])
+    with pytest.raises(Violation, match="committed before compacted: the log of n2#1 begins after 3"):
+        seen.check_member(nodes[1])
 
 
 def test_a_log_that_is_cut_beyond_what_the_state_would_survive_is_reported(seen: Invariants, nodes: list[Node]) -> None:
     commit(seen, nodes, 1, 1)
-    with pytest.raises(Violation, match=r"what is cut off is in the state: n1#1 cuts its log at 2, .* up to 0"):
+    with pytest.raises(Violation, match=r"compacted entries are in the state: n1#1 cuts its log at 2, .* up to 0"):
         seen.cut(nodes[0], Base(2, 1), None)
 
 
 def test_a_snapshot_of_what_is_not_committed_is_reported(seen: Invariants, nodes: list[Node]) -> None:
     commit(seen, nodes, 1, 1)
     seen.installs(nodes[1], 2, 1, applied_index=0)
-    with pytest.raises(Violation, match="committed before it is cut: n2#1 begins its log after 2@2"):
+    with pytest.raises(Violation, match="committed before compacted: n2#1 begins its log after 2@2"):
         seen.installs(nodes[1], 2, 2, applied_index=0)
 
 

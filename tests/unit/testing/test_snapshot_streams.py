@@ -147,7 +147,7 @@ def test_a_snapshot_arrives_in_chunks_of_the_size_that_is_asked_for() -> None:
 def test_chunks_that_arrive_spoilt_are_sent_again() -> None:
     async def story(network: Network) -> None:
         pair = Pair(network)
-        network.spoil_rate = 0.2
+        network.chunk_corruption_rate = 0.2
         await pair.send()
         assert network.faults["chunk spoilt"] > 0
         assert pair.received.content == CONTENT

@@ -195,11 +195,11 @@ def test_those_who_were_refused_and_stay_count_until_they_have_gone(
             writer.write(b"nonsense")
             async with asyncio.timeout(PATIENCE_SECONDS):
                 assert (await reader.read()).startswith(b"HTTP/1.1 400 ")
-            assert len(server.tls._under_way) == 1
+            assert len(server.tls._in_progress) == 1
             async with connected(server.port, outgoing(authority.files("client"))) as client:
                 assert await echo(client, b"hello") == b"hello"
             assert server.refused == {Refusal.PLAINTEXT: 1}
-            assert not server.tls._under_way
+            assert not server.tls._in_progress
             writer.close()
             with suppress(ConnectionError):
                 await writer.wait_closed()
@@ -240,7 +240,7 @@ def test_handshakes_under_way_end_with_the_server(authority: Authority) -> None:
     async def story() -> None:
         async with serving(authority.files("server")) as server:
             reader, writer = await asyncio.open_connection(HOST, server.port)
-            await until(lambda: server.tls._under_way)
+            await until(lambda: server.tls._in_progress)
             await server.endpoint.stop(PATIENCE_SECONDS)
             async with asyncio.timeout(PATIENCE_SECONDS):
                 with suppress(ConnectionError):

@@ -26,7 +26,7 @@ from meteora.tls import PeerCertificate
 )
 def test_one_of_its_names_must_be_listed_to_the_letter(listed: tuple[str, ...], is_borne: bool) -> None:
     certificate = PeerCertificate("node1", ("a.example", "10.0.0.1", "*.b.example"))
-    assert certificate.bears_one_of(listed) is is_borne
+    assert certificate.has_any_name(listed) is is_borne
 
 
 def test_each_name_is_told_once_the_common_name_first() -> None:
@@ -38,4 +38,4 @@ def test_without_a_common_name_there_are_the_others() -> None:
 
 
 def test_name_that_looks_like_a_rule_matches_nothing() -> None:
-    assert not PeerCertificate("host=a", ("HOST=a",)).bears_one_of(("HOST=a", "host=a"))
+    assert not PeerCertificate("host=a", ("HOST=a",)).has_any_name(("HOST=a", "host=a"))

@@ -96,7 +96,7 @@ def test_where_nobody_listens_is_said_in_plain_words() -> None:
 def test_a_name_that_leads_nowhere_is_said_in_plain_words(host: str) -> None:
     async def story() -> None:
         why = await why_not(Dialler(), f"{host}:1")
-        assert why.startswith(("its name can't be looked up: ", "can't connect: "))
+        assert why.startswith(("can't resolve its host name: ", "can't connect: "))
 
     run(story())
 
@@ -106,7 +106,7 @@ def test_a_name_that_no_certificate_can_bear_is_said_in_plain_words(host: str, t
     async def story() -> None:
         tls = OutgoingTls(Certificates(Authority(tmp_path).files("client")))
         why = await why_not(Dialler(tls), f"{host}:1")
-        assert why.startswith(("its name can't be looked up: ", "can't connect: "))
+        assert why.startswith(("can't resolve its host name: ", "can't connect: "))
 
     run(story())
 

@@ -1,7 +1,7 @@
 import pytest
 
 from meteora.web import Request
-from meteora.web.origins import is_foreign_page
+from meteora.web.origins import is_forbidden_origin
 
 
 def request(**headers: str) -> Request:
@@ -20,7 +20,7 @@ def request(**headers: str) -> Request:
     ],
 )
 def test_programs_and_our_own_pages_are_none_of_others(headers: dict[str, str]) -> None:
-    assert not is_foreign_page(request(**headers))
+    assert not is_forbidden_origin(request(**headers))
 
 
 @pytest.mark.parametrize(
@@ -38,4 +38,4 @@ def test_programs_and_our_own_pages_are_none_of_others(headers: dict[str, str]) 
     ],
 )
 def test_pages_of_others_are_known(headers: dict[str, str]) -> None:
-    assert is_foreign_page(request(**headers))
+    assert is_forbidden_origin(request(**headers))

@@ -25,11 +25,11 @@ from meteora.cli.etcd.flags import (
 from meteora.cli.etcd.sources import HELP, VERSION, gather, parse_arguments
 from meteora.cli.etcd.translation import (
     Translation,
-    in_terms_of_etcd,
     log_files,
     migration_blockers,
     peer_source_host,
     translate,
+    with_etcd_flag_names,
 )
 from meteora.cli.exit_status import SUCCESS
 from meteora.cli.help_text import examples, listing
@@ -95,7 +95,7 @@ def configured(arguments: Mapping[str, str]) -> tuple[NodeConfig, list[str]]:
         config = _node_config(translation)
         _ensure_no_discovery(given.values, config)
     except (ConfigurationError, click.UsageError) as error:
-        message = in_terms_of_etcd(words_of(error) if isinstance(error, click.UsageError) else str(error))
+        message = with_etcd_flag_names(words_of(error) if isinstance(error, click.UsageError) else str(error))
         raise ConfigurationError(f"{given.file}: {message}" if given.file else message) from None
     others = {name: value for name, value in os.environ.items() if "METEORA_" in name}
     if token := given.values.get(TOKEN):

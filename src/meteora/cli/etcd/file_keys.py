@@ -14,7 +14,7 @@ _CLIENT: Final = "client-transport-security"
 _PEER: Final = "peer-transport-security"
 _DISCOVERY: Final = "discovery-config"
 
-_OF_BOTH: Final = (
+_COMMON_TLS_KEYS: Final = (
     *("cert-file", "key-file", "client-cert-file", "client-key-file"),
     *("trusted-ca-file", "client-cert-auth", "auto-tls"),
 )
@@ -23,12 +23,12 @@ _NAMES: Final = ("allowed-cn", "allowed-hostname")
 
 _SECTIONS: Final = {
     _CLIENT: {
-        **{key: key for key in _OF_BOTH},
+        **{key: key for key in _COMMON_TLS_KEYS},
         **{key: f"client-cert-{key}" for key in _NAMES},
         "crl-file": "client-crl-file",
     },
     _PEER: {
-        **{key: f"peer-{key}" for key in (*_OF_BOTH, "crl-file", _SKIP)},
+        **{key: f"peer-{key}" for key in (*_COMMON_TLS_KEYS, "crl-file", _SKIP)},
         **{key: f"peer-cert-{key}" for key in _NAMES},
     },
     "socket-options": {key: f"socket-{key}" for key in ("reuse-address", "reuse-port")},
@@ -77,7 +77,7 @@ def entries(document: object) -> Iterator[Entry]:
                 if (key, each.casefold()) != (_CLIENT, _SKIP):  # etcd never checks the address of a client.
                     yield _in_section(name, each, its_value)
         elif key == _DISCOVERY:
-            yield from _of_discovery(name, _mapping(value, name))
+            yield from _discovery_entries(name, _mapping(value, name))
         elif key not in _GO_FIELDS:
             yield _at_top(name, value)
         elif _is_set(value):
@@ -102,7 +102,7 @@ def _in_section(section: str, name: str, value: object) -> Entry:
     return Entry(whole, value, flag, _PLACES.get(flag, "the top level"))
 
 
-def _of_discovery(name: str, section: Mapping[str, object]) -> Iterator[Entry]:
+def _discovery_entries(name: str, section: Mapping[str, object]) -> Iterator[Entry]:
     """Yield the endpoints. All other keys of the section have no effect without them."""
     clients = [_mapping(value, f"{name}.{key}") for key, value in section.items() if key.casefold() == "client"]
     for part in (section, *clients):

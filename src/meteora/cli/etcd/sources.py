@@ -12,7 +12,7 @@ from meteora.cli.config_file import nearest
 from meteora.cli.etcd.file_keys import Entry, entries
 from meteora.cli.etcd.flags import CONFIG_FILE, FEATURE_GATES, FLAGS, OBSOLETE, SWITCHES, flag_named, flag_of_variable
 from meteora.errors import ConfigurationError
-from meteora.text_files import without_traces_of_files
+from meteora.text_files import strip_bom_and_newline
 
 HELP: Final = "help"
 VERSION: Final = "version"
@@ -54,13 +54,13 @@ def parse_arguments(arguments: Sequence[str]) -> dict[str, str]:
             raise ConfigurationError(f"--{name} needs a value")
         if flag == FEATURE_GATES and flag in values:
             found = f"{values[flag]},{found}"
-        values[flag] = _checked(flag, without_traces_of_files(found), f"--{name}")
+        values[flag] = _checked(flag, strip_bom_and_newline(found), f"--{name}")
     return values
 
 
 def gather(arguments: Mapping[str, str], environment: Mapping[str, str]) -> Given:
     """Return the effective flags from all three sources. Raise `ConfigurationError` if they are invalid."""
-    variables = {name.removeprefix("\ufeff"): without_traces_of_files(value) for name, value in environment.items()}
+    variables = {name.removeprefix("\ufeff"): strip_bom_and_newline(value) for name, value in environment.items()}
     variables = {name: value for name, value in sorted(variables.items()) if name.startswith("ETCD_") and value}
     flags = {name: flag for name in variables if (flag := flag_of_variable(name))}
     unknown = _listed("etcd has no such variables", [name for name in variables if name not in flags])

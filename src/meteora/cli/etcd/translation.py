@@ -78,7 +78,7 @@ def translate(flags: Flags) -> Translation:
     return Translation({key: str(value) for key, value in given.items()}, _defaults(flags), warnings)
 
 
-def in_terms_of_etcd(message: str) -> str:
+def with_etcd_flag_names(message: str) -> str:
     """Replace Meteora's option names in a message with the corresponding etcd flags."""
     flags = {key: flag for flag, key in reversed({**AS_GIVEN, **CONVERTED}.items())}
     return re.sub(r"(?<=--)[a-z-]+", lambda key: flags.get(key[0], key[0]), message)

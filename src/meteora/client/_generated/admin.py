@@ -23,7 +23,11 @@ from meteora.client.core.etcd_methods import (
     LEASE_TIME_TO_LIVE,
     LEASES,
 )
-from meteora.client.core.exports import ensure_heeded, included_leased, warn_of_leased
+from meteora.client.core.exports import (
+    ensure_options_honored,
+    included_leased,
+    warn_of_leased,
+)
 from meteora.client.core.methods import (
     AUTH_DISABLE,
     AUTH_ENABLE,
@@ -283,11 +287,11 @@ class Administration:
         part, has_keys = maintenance_pb2.ExportPart(), False
         with closing(self._calls.stream(EXPORT, request)) as parts:
             for part in parts:
-                ensure_heeded(request, part)
+                ensure_options_honored(request, part)
                 for pair in part.pairs:
                     yield pair.key, pair.value
                 has_keys = has_keys or bool(part.pairs)
-        ensure_heeded(request, part)
+        ensure_options_honored(request, part)
         if part.leased_keys and on_leased is not None:
             on_leased(part.leased_keys)
         included = included_leased(request, part)

@@ -82,7 +82,7 @@ class Client(Reader, Writer, History, Coordination, Administration):
         target = target_of(endpoints, tls)
         routes = Routes(target.endpoints, preferred_of(prefer, target))
         self._calls = self._make_calls(target, self._login, timeout_seconds, routes)
-        self._as_made = partial(
+        self._make_copy = partial(
             type(self),
             endpoints,
             timeout_seconds=timeout_seconds,
@@ -104,7 +104,7 @@ class Client(Reader, Writer, History, Coordination, Administration):
 
     def __reduce__(self) -> tuple[Callable[[], object], tuple[()]]:
         """Copy or pickle the client as a new client with the same settings."""
-        return self._as_made, ()
+        return self._make_copy, ()
 
     def __enter__(self) -> Self:
         return self

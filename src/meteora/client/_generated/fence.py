@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from meteora.client._generated.calls import Calls
 from meteora.client._generated.writer import Writer
 from meteora.client.core.arguments import as_bytes
-from meteora.client.core.processes import FORKED, Home
+from meteora.client.core.processes import FORKED, OwnerProcess
 from meteora.client.entries import Condition, Write, checked_writes, queue_key
 from meteora.client.errors import Conflict, LockLost
 from meteora.errors import printable
@@ -26,7 +26,7 @@ class FencedWriter(Writer):
         """The fencing token, which is higher than that of every earlier holder. An external resource can reject tokens
         lower than the highest it has seen.
         """
-        self._home = Home()
+        self._home = OwnerProcess()
 
     @property
     def held(self) -> Condition:

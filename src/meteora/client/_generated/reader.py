@@ -27,10 +27,10 @@ MAX_PAGE_ENTRIES: Final = 10_000
 PAGE_BYTES: Final = 1 << 20
 """Target page size in bytes. Paging keeps a large range from overloading a node or exceeding the request timeout."""
 
-LONG_TIMEOUTS: Final = 20
+SCAN_TIMEOUT_FACTOR: Final = 20
 """Timeout multiplier for requests that scan the history of a whole prefix, which is slow even if the reply is small."""
 
-LISTINGS: Final = 10
+MAX_LIST_ATTEMPTS: Final = 10
 """Maximum attempts to list a prefix. A listing restarts if its revision is compacted between pages."""
 
 _END_OF_TIME_MS: Final = (1 << 63) - 1
@@ -95,16 +95,16 @@ def match_time(calls: Calls, at: Time) -> Match:
     now = datetime.now(UTC)
     time = past_time(at, now)
     unix_ms = round(time.timestamp() * 1000)
-    reply = _ask_times(calls, unix_ms)
+    reply = _request_times(calls, unix_ms)
     if not (revision := reply.revision):
         oldest = time_of(reply.oldest_unix_ms)
         begin = f", which begins at {time_text(oldest)}" if oldest else ""
         raise HistoryGone(f"{time_text(time)} is before the history{begin}. {HISTORY_ADVICE}")
-    latest = _ask_times(calls, _END_OF_TIME_MS, revision, revision + 1)
+    latest = _request_times(calls, _END_OF_TIME_MS, revision, revision + 1)
     before_ms, after_ms = latest.unix_ms
     if after_ms <= unix_ms:  # There is no later revision, or the time is ahead of the cluster's clock.
         return Match(revision, before_ms, revision)
-    after = _ask_times(calls, after_ms + SAME_MARK_MS, latest.revision)
+    after = _request_times(calls, after_ms + SAME_MARK_MS, latest.revision)
     # This host's clock may be behind the cluster's.
     read_ms = max(now.timestamp() * 1000, after.unix_ms[0])
     # The timeline may have been thinned between the requests, which can drop the selected mark.
@@ -112,7 +112,7 @@ def match_time(calls: Calls, at: Time) -> Match:
     return match_of(unix_ms, before, (after.revision, after_ms), read_ms, reply.outage_ms)
 
 
-def _ask_times(calls: Calls, unix_ms: int, *revisions: int) -> maintenance_pb2.RevisionTimesReply:
+def _request_times(calls: Calls, unix_ms: int, *revisions: int) -> maintenance_pb2.RevisionTimesReply:
     """Request the revision at `unix_ms`, and the timestamps of `revisions`."""
     request = maintenance_pb2.RevisionTimesReq(at_unix_ms=unix_ms, revisions=revisions, include_outage=True)
     return calls.ask(REVISION_TIMES, request)
@@ -122,7 +122,7 @@ def long_timeout(calls: Calls, name: str) -> float:
     """Return the timeout in seconds for a history scan. Fail within the normal timeout if no node responds."""
     with suppress(NotSupported):  # The server is etcd, and it responded.
         calls.ask(replace(NODE_STATUS, name=name), common_pb2.Null())
-    return LONG_TIMEOUTS * calls.timeout_seconds
+    return SCAN_TIMEOUT_FACTOR * calls.timeout_seconds
 
 
 def read_entry(calls: Calls, key: bytes | str, revision: int = 0) -> Entry | None:
@@ -149,7 +149,7 @@ def read_entries(
     calls: Calls, prefix: bytes | str, most: int = sys.maxsize, *, keys_only: bool = False
 ) -> tuple[list[Entry], int]:
     """Return up to `most` entries under `prefix`, and the revision at which they were read."""
-    for _ in range(LISTINGS - 1):
+    for _ in range(MAX_LIST_ATTEMPTS - 1):
         # If the cluster is replaced between two pages, the new cluster may not have reached their revision.
         with suppress(HistoryGone, InvalidRequest):
             return _read_pages(calls, as_bytes(prefix), most, keys_only=keys_only)

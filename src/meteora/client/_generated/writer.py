@@ -35,7 +35,7 @@ from meteora.client.entries import (
 from meteora.client.errors import Conflict, LeaseLost, LockLost
 from meteora.errors import NotApplied, OutcomeUnknown, PermissionDenied, RequestError
 
-HASTY_ATTEMPTS: Final = 3
+ATTEMPTS_BEFORE_BACKOFF: Final = 3
 """Number of conflicts after which an update starts to back off between attempts."""
 PAUSE_SECONDS: Final = 0.0005
 MAX_PAUSE_SECONDS: Final = 2.0
@@ -47,7 +47,7 @@ MAX_SLOW_CONFLICTS: Final = 30
 LEASE_ATTEMPTS: Final = 3
 """Maximum number of leases that a put with a TTL tries. A lease may expire before the put arrives."""
 
-_NOW_LASTS: Final = (
+_TTL_LOST_WARNING: Final = (
     "a key expired or was deleted during its update, which recreates it without a TTL: pass ttl_seconds to `update`"
 )
 
@@ -211,7 +211,7 @@ class Writer:
         had_lease = entry is not None and entry.lease_id != 0
         while True:
             if had_lease and entry is None and ttl_seconds is None:
-                warnings.warn(_NOW_LASTS, RuntimeWarning, stacklevel=3)
+                warnings.warn(_TTL_LOST_WARNING, RuntimeWarning, stacklevel=3)
             called_at = clock()
             value = as_bytes(change(None if entry is None else entry.value))
             change_seconds += clock() - called_at
@@ -229,7 +229,7 @@ class Writer:
                 entry = conflict.found[name]
             else:
                 return value
-            if conflicts >= HASTY_ATTEMPTS:
+            if conflicts >= ATTEMPTS_BEFORE_BACKOFF:
                 pause_seconds = min(conflicts**2 * PAUSE_SECONDS, MAX_PAUSE_SECONDS) * self._calls.chance()
                 self._calls.pool.pause(min(pause_seconds, end - clock()))
                 entry = read_entry(self._calls, key)

@@ -14,7 +14,7 @@ from meteora.client.cluster_status import ClusterStatus, cluster_status
 from meteora.client.core.arguments import as_bytes, as_text, checked_int, checked_limit, checked_seconds
 from meteora.client.core.cluster_choice import STATUS_SECONDS
 from meteora.client.core.etcd_methods import COMPACT, LEASE_REVOKE, LEASE_TIME_TO_LIVE, LEASES
-from meteora.client.core.exports import ensure_heeded, included_leased, warn_of_leased
+from meteora.client.core.exports import ensure_options_honored, included_leased, warn_of_leased
 from meteora.client.core.methods import (
     AUTH_DISABLE,
     AUTH_ENABLE,
@@ -268,11 +268,11 @@ class AsyncAdministration:
         part, has_keys = maintenance_pb2.ExportPart(), False
         async with aclosing(self._calls.stream(EXPORT, request)) as parts:
             async for part in parts:
-                ensure_heeded(request, part)
+                ensure_options_honored(request, part)
                 for pair in part.pairs:
                     yield pair.key, pair.value
                 has_keys = has_keys or bool(part.pairs)
-        ensure_heeded(request, part)
+        ensure_options_honored(request, part)
         if part.leased_keys and on_leased is not None:
             on_leased(part.leased_keys)
         included = included_leased(request, part)

@@ -33,7 +33,7 @@ from meteora.client.core.methods import (
     RequestT,
 )
 from meteora.client.core.outcome import AttemptOutcome, Failure, failure_of, failure_of_result
-from meteora.client.core.request_ids import RequestName
+from meteora.client.core.request_ids import RequestIdHandle
 from meteora.client.core.retry import Attempt, FirstAttempt, first_attempt, is_too_late, kv_addresses
 from meteora.client.reading import SerializableRead, serializable_read
 from meteora.http2 import Header
@@ -49,7 +49,7 @@ MAX_WRITES: Final = 250
 OVERHEAD_BYTES: Final = 64
 """Upper bound on the bytes per request in addition to its key and value: tags, lengths and the request id."""
 
-LIKE_TIMEOUTS_SECONDS: Final = 0.1
+MAX_DEADLINE_SPREAD_SECONDS: Final = 0.1
 """Maximum difference in seconds between the deadlines in one batch. A node responds more than this long before the
 deadline, so all callers get the node's error instead of a local timeout.
 """
@@ -62,7 +62,7 @@ batch as for a full one, so two alternating batches are slower than one.
 MAX_IDLE_QUEUES: Final = 32
 """Queue count at which creating a queue evicts all idle queues. Retry timeouts vary, and each needs its own queue."""
 
-WITHOUT_BATCHES_SECONDS: Final = 60.0
+BATCHING_DISABLED_SECONDS: Final = 60.0
 """Seconds to disable batching for a node that does not support it. The node may be upgraded later."""
 
 TOO_LATE: Final = Failure(AttemptOutcome.UNSERVED, "no answer in time to earlier requests")
@@ -84,7 +84,7 @@ class Unserved(NamedTuple):
 
     failure: Failure | None
     """The failure; None if the request had no effect and must be sent unbatched."""
-    name: RequestName | None = None
+    name: RequestIdHandle | None = None
     """The request id that the batch assigned to a write. It remains outstanding."""
 
 
@@ -111,7 +111,7 @@ class Batch:
         add = batch.operations.add
         if self._method.is_write:
             self._add_writes(add)
-        elif self._method.needs_majority:
+        elif self._method.needs_quorum:
             for request in self.requests:
                 add().get.key = request[0]
         else:
@@ -173,7 +173,9 @@ class Batch:
     def _unserved(self, place: int, failure: Failure | None) -> Unserved:
         """Return the outcome of an unserved request, and transfer ownership of its request id to the caller."""
         sequence = self._sequences.pop(place, None)
-        return Unserved(failure, None if sequence is None else RequestName(self._request_ids, self._series, sequence))
+        return Unserved(
+            failure, None if sequence is None else RequestIdHandle(self._request_ids, self._series, sequence)
+        )
 
     def _finish(self) -> None:
         if self._series is not None:
@@ -212,7 +214,7 @@ class _Queue:
         self._waiting: list[Request] = []
         self._waiting_bytes = 0
         self._in_progress: list[Batch] = []
-        self._is_tick_awaited = False
+        self._is_flush_scheduled = False
         self._unbatched_until = float("-inf")
 
     @property
@@ -228,8 +230,8 @@ class _Queue:
         size_bytes = len(key) + OVERHEAD_BYTES + (0 if value is None else len(value))
         self._waiting.append((key, value, request_id, answer, deadline, size_bytes))
         self._waiting_bytes += size_bytes
-        if not self._is_tick_awaited:
-            self._is_tick_awaited = True
+        if not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
             self._loop.call_soon(self._end_tick)
         return answer
 
@@ -247,7 +249,7 @@ class _Queue:
                 self._end(batch)
 
     def _end_tick(self) -> None:
-        self._is_tick_awaited = False
+        self._is_flush_scheduled = False
         self._send_waiting()
 
     @property
@@ -267,7 +269,7 @@ class _Queue:
     def _take(self) -> list[Request]:
         """Remove and return the requests that fit into the next message, and have about the same deadline."""
         taken_bytes = count = 0
-        last_deadline = _deadline_of(self._waiting[0]) + LIKE_TIMEOUTS_SECONDS
+        last_deadline = _deadline_of(self._waiting[0]) + MAX_DEADLINE_SPREAD_SECONDS
         for _, _, _, _, deadline, size_bytes in self._waiting:
             is_full = taken_bytes + size_bytes > MAX_BATCH_BYTES or count == self._max_requests
             if count and (is_full or deadline > last_deadline):
@@ -288,7 +290,7 @@ class _Queue:
             return
         is_batched = len(batch.requests) >= self._min_requests and now >= self._unbatched_until
         if is_batched and calls.routes.is_answering(self._endpoint):
-            on_result = partial(self._take_result, batch)
+            on_result = partial(self._handle_result, batch)
             try:
                 batch.cancel = calls.pool.begin(
                     self._endpoint, *batch.message(), left_seconds, on_result, spare_seconds
@@ -301,7 +303,7 @@ class _Queue:
         else:
             self._in_progress.append(batch)
 
-    def _take_result(self, batch: Batch, result: Reply | CallFailed | Failure) -> None:
+    def _handle_result(self, batch: Batch, result: Reply | CallFailed | Failure) -> None:
         try:
             self._settle(batch, result)
         except Exception as error:  # noqa: BLE001  as above
@@ -311,7 +313,7 @@ class _Queue:
     def _settle(self, batch: Batch, result: Reply | CallFailed | Failure) -> None:
         if isinstance(result, CallFailed) and result.code is StatusCode.UNIMPLEMENTED:
             # The node does not support batches, and has done nothing.
-            self._unbatched_until = self._calls.clock() + WITHOUT_BATCHES_SECONDS
+            self._unbatched_until = self._calls.clock() + BATCHING_DISABLED_SECONDS
             batch.fail(None)
         elif isinstance(result, CallFailed | Failure):
             batch.fail(failure_of(result) if isinstance(result, CallFailed) else result)
@@ -325,9 +327,9 @@ class _Queue:
     def _end(self, batch: Batch) -> None:
         batch.cancel = None
         # Run after the tasks that just got their results, so that their next requests join the next batch.
-        self._loop.call_soon(self._make_way, batch)
+        self._loop.call_soon(self._release_batch, batch)
 
-    def _make_way(self, batch: Batch) -> None:
+    def _release_batch(self, batch: Batch) -> None:
         self._in_progress.remove(batch)
         self._send_waiting()
 
@@ -416,8 +418,11 @@ class BatchingCalls(AsyncCalls):
         self, endpoint: str, method: Method[Any, Any], timeout_seconds: float, spare_seconds: float, *, is_fast: bool
     ) -> _Queue:
         queues: dict[object, _Queue] = self.pool.queues
-        steps, spare_steps = timeout_seconds // LIKE_TIMEOUTS_SECONDS, spare_seconds // LIKE_TIMEOUTS_SECONDS
-        kind = (endpoint, method.is_write, method.needs_majority, is_fast, steps, spare_steps)
+        steps, spare_steps = (
+            timeout_seconds // MAX_DEADLINE_SPREAD_SECONDS,
+            spare_seconds // MAX_DEADLINE_SPREAD_SECONDS,
+        )
+        kind = (endpoint, method.is_write, method.needs_quorum, is_fast, steps, spare_steps)
         queue = queues.get(kind)
         if queue is None:
             if len(queues) >= MAX_IDLE_QUEUES:

@@ -20,7 +20,7 @@ from meteora.client.core.methods import (
     AUTHENTICATE,
     DELETE,
     GET,
-    LONG_PUT,
+    LARGE_PUT,
     MAX_BATCH_BYTES,
     NODE_STATUS,
     PROBE,
@@ -46,7 +46,7 @@ from meteora.client.core.routing import Routes
 from meteora.client.net.async_pool import AsyncPool
 from meteora.client.reading import SerializableRead, serializable_read, value_of
 from meteora.client.tls import Target
-from meteora.clocks import monotonic, seconds_awake_or_not
+from meteora.clocks import boottime_seconds, monotonic
 from meteora.errors import RequestError
 from meteora.http2 import Header
 from meteora.pb import common_pb2, kv_pb2, raft_pb2
@@ -59,7 +59,7 @@ class AsyncCalls:
 
     clock = staticmethod(monotonic)
     """A monotonic clock, in seconds."""
-    lease_clock = staticmethod(seconds_awake_or_not)
+    lease_clock = staticmethod(boottime_seconds)
     """A clock, in seconds, that keeps running while this machine is suspended, as a lease's TTL does."""
     chance = staticmethod(random.random)
     """A source of random numbers from 0 to 1, for backoff jitter."""
@@ -89,7 +89,7 @@ class AsyncCalls:
         """Set a key. Return the revision, or 0 if the cluster reports none."""
         with self.request_ids.issue(first.name if first else None) as name:
             reply = await self.call(
-                PUT if len(value) <= MAX_BATCH_BYTES else LONG_PUT,
+                PUT if len(value) <= MAX_BATCH_BYTES else LARGE_PUT,
                 lambda retry: kv_pb2.PutReq(key=key, value=value, request_id=name(retry), tell_revision=True),
                 first=first,
             )
@@ -143,7 +143,7 @@ class AsyncCalls:
         began_at = self.clock() if first is None else first.began_at
         attempts = Attempts(method, self.routes, timeout_seconds, began_at, self.chance, request=request)
         if first is not None:
-            attempts.go_on(first, self.clock())
+            attempts.proceed(first, self.clock())
         try:
             while True:
                 attempt = attempts.next_attempt(self.clock())
@@ -223,7 +223,7 @@ class AsyncCalls:
         attempt, routes = Attempt(endpoint, 0.0, seconds, True, False, ANY_ETCD), self.routes
         result, has_leader = await self._send(attempt, ETCD_PROBE, rpc_pb2.MemberListRequest), True
         if isinstance(result, Failure) and result.outcome is AttemptOutcome.NOT_APPLIED:
-            alone = replace(ETCD_PROBE, needs_majority=False)
+            alone = replace(ETCD_PROBE, needs_quorum=False)
             result, has_leader = await self._send(attempt, alone, rpc_pb2.MemberListRequest), False
         if not isinstance(result, Failure):
             return etcd_status(result, endpoint, routes.endpoints, has_leader=has_leader)
@@ -260,7 +260,7 @@ class AsyncCalls:
         results = await self.pool.send_each(dict(enumerate(endpoints)), method, request, seconds)
         rejected = {index: endpoints[index] for index, result in results.items() if self.login.is_needed(result)}
         # A request without a cluster id may have reached another cluster.
-        if rejected and method.names_cluster:
+        if rejected and method.sends_cluster_id:
             attempt = Attempt(rejected[min(rejected)], 0.0, seconds, True, False)
             if failure := await self._log_in(attempt, token):
                 results |= dict.fromkeys(rejected, failure)
@@ -325,7 +325,7 @@ class AsyncCalls:
             translation.method if translation else method,
             (lambda: translation.request(request())) if translation else request,
             timeout_seconds,
-            lambda: etcd_metadata(token, needs_leader=method.needs_majority),
+            lambda: etcd_metadata(token, needs_leader=method.needs_quorum),
             attempt.spare_seconds,
             etcd_id=attempt.etcd_id,
         )
@@ -350,8 +350,10 @@ class AsyncCalls:
                 response = await self.pool.send(
                     endpoint, ETCD_AUTHENTICATE, lambda: login.etcd_request, seconds, etcd_id=attempt.etcd_id
                 )
-                return login.took_from_etcd(response, token, self.clock())
-            return login.took(await self.pool.send(endpoint, AUTHENTICATE, lambda: login.request, seconds), token)
+                return login.handle_etcd_result(response, token, self.clock())
+            return login.handle_result(
+                await self.pool.send(endpoint, AUTHENTICATE, lambda: login.request, seconds), token
+            )
 
     async def stream(self, method: Method[RequestT, ReplyT], request: RequestT) -> AsyncGenerator[ReplyT, None]:
         """Yield the streamed replies from the first node that starts responding."""

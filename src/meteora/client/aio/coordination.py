@@ -18,7 +18,7 @@ from meteora.client.recipes.jobs import taking
 from meteora.client.recipes.lease import AsyncLease, close_with_leases, leasing
 from meteora.client.recipes.lock import AsyncLock, Stop, Stopped, locking
 from meteora.client.recipes.lock_handles import AsyncLockHandle
-from meteora.client.recipes.lock_kinds import EXCLUSIVE, READER, LockKind, one_of
+from meteora.client.recipes.lock_kinds import EXCLUSIVE, READER, LockKind, semaphore_kind
 from meteora.client.recipes.mirror import AsyncMirror, mirror_source
 from meteora.client.recipes.parsed import Parsed_co
 from meteora.client.recipes.shared import AsyncShared, shared_source
@@ -183,7 +183,7 @@ class AsyncCoordination:
 
         Clients acquire slots in arrival order, and must all use the same `limit`. Otherwise it works like `lock`.
         """
-        return self._lock(name, value, ttl_seconds, wait_seconds, kind=one_of(limit))
+        return self._lock(name, value, ttl_seconds, wait_seconds, kind=semaphore_kind(limit))
 
     def read_lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.aio.writer import AsyncWriter
 from meteora.client.core.arguments import as_bytes
-from meteora.client.core.processes import FORKED, Home
+from meteora.client.core.processes import FORKED, OwnerProcess
 from meteora.client.entries import Condition, Write, checked_writes, queue_key
 from meteora.client.errors import Conflict, LockLost
 from meteora.errors import printable
@@ -25,7 +25,7 @@ class AsyncFencedWriter(AsyncWriter):
         """The fencing token, which is higher than that of every earlier holder. An external resource can reject tokens
         lower than the highest it has seen.
         """
-        self._home = Home()
+        self._home = OwnerProcess()
 
     @property
     def held(self) -> Condition:

@@ -6,14 +6,14 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from meteora.client.core.etcd import METEORA, Status
 from meteora.client.core.login import Login
-from meteora.client.core.messages import made, reply_of
+from meteora.client.core.messages import reply_of, try_encode
 from meteora.client.core.methods import Method, ReplyT, RequestT
 from meteora.client.core.outcome import (
     CLIENT_CLOSING,
     UNVERIFIED,
     Failure,
+    call_not_started,
     failure_of,
-    not_taken,
 )
 from meteora.client.tls import Target
 from meteora.clocks import monotonic
@@ -70,7 +70,7 @@ class AsyncSender(ABC, Generic[_ConnectionT]):
             return connection
         if method.is_etcds and not connection.may_carry(method, etcd_id):
             return UNVERIFIED
-        message = made(lambda: request().SerializeToString())
+        message = try_encode(lambda: request().SerializeToString())
         if isinstance(message, Failure):
             return message
         left_seconds = max(end_seconds - monotonic(), 0.0)
@@ -82,7 +82,7 @@ class AsyncSender(ABC, Generic[_ConnectionT]):
                 headers += encode_headers(metadata())
             answer = await self._exchange(connection, headers, message, left_seconds, spare_seconds)
         except StreamEnded as ended:
-            return not_taken(ended)
+            return call_not_started(ended)
         reply = answer if isinstance(answer, CallFailed) else reply_of(method, answer)
         if isinstance(reply, CallFailed):
             return CLIENT_CLOSING if self._has_closed() else failure_of(reply)
@@ -103,7 +103,7 @@ class AsyncSender(ABC, Generic[_ConnectionT]):
         self, endpoint: str, method: Method[Any, Any], timeout_seconds: float | None, etcd_id: int = METEORA
     ) -> bytes:
         authority = self._target.authority_of(endpoint)
-        cluster_id = self._cluster_id() if method.names_cluster else 0
+        cluster_id = self._cluster_id() if method.sends_cluster_id else 0
         token = "" if etcd_id else self._login.token  # etcd expects the token in a different header.
         headers = request_headers(
             self._target.scheme, authority, method.path, timeout_seconds, token, cluster_id=cluster_id

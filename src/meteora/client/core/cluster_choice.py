@@ -51,7 +51,9 @@ def choose_cluster(routes: Routes, survey: Survey, seconds: float = STATUS_SECON
     clusters.
     """
     chosen = _choose(routes, survey)
-    if seconds >= STATUS_SECONDS or not any(isinstance(each, Failure) and each.is_silence for each in survey.values()):
+    if seconds >= STATUS_SECONDS or not any(
+        isinstance(each, Failure) and each.is_unresponsive for each in survey.values()
+    ):
         return chosen
     return routes.cluster_id or (chosen if _has_most_endpoints(chosen, routes, survey) else 0)
 

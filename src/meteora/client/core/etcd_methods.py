@@ -57,15 +57,15 @@ def _method(
     response: type[ReplyT],
     *,
     is_write: bool = False,
-    is_harmless: Callable[[RequestT], bool] | None = None,
+    is_idempotent: Callable[[RequestT], bool] | None = None,
 ) -> Method[RequestT, ReplyT]:
     path, is_etcds = path_of(*service, method), service[0] is rpc_pb2.DESCRIPTOR
     return Method(
-        path, name, request, response, is_write, needs_revisions=True, is_etcds=is_etcds, is_harmless=is_harmless
+        path, name, request, response, is_write, needs_revisions=True, is_etcds=is_etcds, is_idempotent=is_idempotent
     )
 
 
-def _excludes_itself(transaction: rpc_pb2.TxnRequest) -> bool:
+def _invalidates_own_condition(transaction: rpc_pb2.TxnRequest) -> bool:
     """Return whether a transaction's writes make one of its own conditions permanently false.
 
     A condition that a key is absent does not qualify: it holds again if another client deletes the key.
@@ -85,7 +85,13 @@ def _excludes_itself(transaction: rpc_pb2.TxnRequest) -> bool:
 RANGE: Final = replace(_method(_KV, "Range", "read", rpc_pb2.RangeRequest, rpc_pb2.RangeResponse), is_read=True)
 ETCD_PUT: Final = _method(_KV, "Put", "put", rpc_pb2.PutRequest, rpc_pb2.PutResponse, is_write=True)
 TRANSACTION: Final = _method(
-    _KV, "Txn", "transaction", rpc_pb2.TxnRequest, rpc_pb2.TxnResponse, is_write=True, is_harmless=_excludes_itself
+    _KV,
+    "Txn",
+    "transaction",
+    rpc_pb2.TxnRequest,
+    rpc_pb2.TxnResponse,
+    is_write=True,
+    is_idempotent=_invalidates_own_condition,
 )
 READ_TRANSACTION: Final = replace(TRANSACTION, name="read", is_write=False, is_read=True)
 """A read-only transaction."""
@@ -99,15 +105,15 @@ COMPACT: Final = _method(
     rpc_pb2.CompactionRequest,
     rpc_pb2.CompactionResponse,
     is_write=True,
-    is_harmless=lambda _: True,
+    is_idempotent=lambda _: True,
 )
 ETCD_AUTHENTICATE: Final = replace(
     _method(_AUTH, "Authenticate", "login", rpc_pb2.AuthenticateRequest, rpc_pb2.AuthenticateResponse),
-    names_cluster=False,
+    sends_cluster_id=False,
 )
 ETCD_PROBE: Final = replace(
     _method(_CLUSTER, "MemberList", "status request", rpc_pb2.MemberListRequest, rpc_pb2.MemberListResponse),
-    names_cluster=False,
+    sends_cluster_id=False,
 )
 """The request that identifies an etcd server's cluster."""
 ETCD_STATUS: Final = _method(_MAINTENANCE, "Status", "status request", rpc_pb2.StatusRequest, rpc_pb2.StatusResponse)
@@ -122,7 +128,7 @@ LEASE_REVOKE: Final = _method(
     rpc_pb2.LeaseRevokeRequest,
     rpc_pb2.LeaseRevokeResponse,
     is_write=True,
-    is_harmless=lambda _: True,
+    is_idempotent=lambda _: True,
 )
 LEASE_KEEP_ALIVE: Final = _method(
     _LEASE, "LeaseKeepAlive", "lease renewal", rpc_pb2.LeaseKeepAliveRequest, rpc_pb2.LeaseKeepAliveResponse

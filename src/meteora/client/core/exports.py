@@ -7,7 +7,7 @@ from meteora.pb.maintenance_pb2 import ExportPart, ExportReq
 _log = get_logger("client")
 
 
-def ensure_heeded(request: ExportReq, part: ExportPart) -> None:
+def ensure_options_honored(request: ExportReq, part: ExportPart) -> None:
     """Raise `NotSupported` if a chunk shows that the node ignored `revision` or `without_leased`."""
     if part.revision != request.revision:
         raise NotSupported("the node runs an earlier release, which can't export a past revision: use another node")

@@ -12,7 +12,7 @@ from meteora.errors import ChangeRefused, ConfigurationError, InvalidRequest, Un
 from meteora.pb import auth_pb2
 from meteora.pb.etcd import rpc_pb2
 
-_ASKS_FOR_LOGIN: Final = "none"
+_FORCE_LOGIN_TOKEN: Final = "none"
 """An invalid token that forces a login. Without it, a node with `--cert-users` would use the certificate's user."""
 
 DISABLED_SECONDS: Final = 5.0
@@ -31,7 +31,7 @@ class Login:
             raise ConfigurationError("username and password go together: give both, or neither")
         self._username = username
         self._password = password
-        self._no_token = _ASKS_FOR_LOGIN if has_certificate and username is not None else ""
+        self._no_token = _FORCE_LOGIN_TOKEN if has_certificate and username is not None else ""
         self.token = self._no_token
         """The token that requests carry; empty if they carry none."""
         self._disabled_until = -inf
@@ -70,7 +70,7 @@ class Login:
         is_refused = isinstance(result, Failure) and result.error is Unauthenticated
         return is_refused and self._username is not None
 
-    def took_from_etcd(
+    def handle_etcd_result(
         self, result: rpc_pb2.AuthenticateResponse | Failure, rejected: str, now_seconds: float
     ) -> Failure | None:
         """Process a login result from etcd. Return the failure, or None if the request can be retried."""
@@ -78,9 +78,9 @@ class Login:
             self._disabled_until = now_seconds + DISABLED_SECONDS
         elif isinstance(result, Failure) and result.error is InvalidRequest:
             result = replace(result, error=Unauthenticated)  # etcd's status for a wrong password.
-        return self.took(result, rejected)
+        return self.handle_result(result, rejected)
 
-    def took(
+    def handle_result(
         self, result: auth_pb2.AuthenticateReply | rpc_pb2.AuthenticateResponse | Failure, rejected: str
     ) -> Failure | None:
         """Replace the `rejected` token after a login. Return the failure, or None if the request can be retried."""

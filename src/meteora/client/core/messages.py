@@ -16,7 +16,7 @@ from meteora.rpc.wire.status import CallFailed, StatusCode
 T = TypeVar("T")
 
 
-def made(make: Callable[[], T]) -> T | Failure:
+def try_encode(make: Callable[[], T]) -> T | Failure:
     """Call `make` to build or encode a request. Return a `Failure` if it is too large or memory runs out."""
     try:
         return make()

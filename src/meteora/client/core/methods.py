@@ -46,7 +46,7 @@ class Method(Generic[RequestT, ReplyT]):
     """Whether the method changes data, so that a lost response leaves its outcome unknown."""
     is_read: bool = False
     """Whether the method only reads keys, and therefore goes to the preferred endpoints first."""
-    needs_majority: bool = True
+    needs_quorum: bool = True
     """Whether a node needs a quorum to serve the method."""
     operation: str = ""
     """The method's field name in `kv_pb2.Operation`; empty if it can't be batched."""
@@ -54,9 +54,9 @@ class Method(Generic[RequestT, ReplyT]):
     """Whether the method requires revisions. The client gets no member list or leader from its responses."""
     is_etcds: bool = False
     """Whether the method belongs to etcd's API."""
-    is_harmless: Callable[[RequestT], bool] | None = None
+    is_idempotent: Callable[[RequestT], bool] | None = None
     """A predicate for whether a write is safe to retry without a request id; None if it never is."""
-    names_cluster: bool = True
+    sends_cluster_id: bool = True
     """Whether requests carry the cluster id. False for requests that may precede cluster selection."""
     metadata: tuple[tuple[bytes, bytes], ...] = ()
     """Extra metadata sent with each call."""
@@ -71,7 +71,7 @@ def path_of(file: FileDescriptor, service: str, method: str) -> str:
 GET: Final = Method(
     path_of(kv_pb2.DESCRIPTOR, "KvService", "Get"), "get", kv_pb2.GetReq, kv_pb2.GetReply, is_read=True, operation="get"
 )
-SERIALIZABLE_GET: Final = replace(GET, needs_majority=False)
+SERIALIZABLE_GET: Final = replace(GET, needs_quorum=False)
 PUT: Final = Method(
     path_of(kv_pb2.DESCRIPTOR, "KvService", "Put"),
     "put",
@@ -80,7 +80,7 @@ PUT: Final = Method(
     is_write=True,
     operation="put",
 )
-LONG_PUT: Final = replace(PUT, operation="")
+LARGE_PUT: Final = replace(PUT, operation="")
 """A put whose value exceeds `MAX_BATCH_BYTES`."""
 DELETE: Final = Method(
     path_of(kv_pb2.DESCRIPTOR, "KvService", "Delete"),
@@ -103,13 +103,13 @@ NODE_STATUS: Final = Method(
     "status request",
     common_pb2.Null,
     raft_pb2.NodeStatusReply,
-    needs_majority=False,
+    needs_quorum=False,
 )
-PROBE: Final = replace(NODE_STATUS, names_cluster=False)
+PROBE: Final = replace(NODE_STATUS, sends_cluster_id=False)
 """A status request without a cluster id, which identifies an endpoint's cluster."""
 STATUS_WITH_CONNECTIONS: Final = replace(NODE_STATUS, metadata=((b"meteora-connections", b"true"),))
 """A status request that also returns which members the node is connected to."""
-MEMBERS_TO_CHANGE: Final = replace(NODE_STATUS, name=CHANGE_CONFIG.name, needs_majority=True)
+MEMBERS_TO_CHANGE: Final = replace(NODE_STATUS, name=CHANGE_CONFIG.name, needs_quorum=True)
 """The status request that precedes a membership change. Its errors are reported as errors of that change."""
 
 TRANSFER_LEADERSHIP: Final = Method(
@@ -157,10 +157,10 @@ def _auth_method(
 
 
 AUTHENTICATE: Final = replace(
-    _auth_method("Authenticate", "login", auth_pb2.AuthenticateReq, auth_pb2.AuthenticateReply), names_cluster=False
+    _auth_method("Authenticate", "login", auth_pb2.AuthenticateReq, auth_pb2.AuthenticateReply), sends_cluster_id=False
 )
 AUTH_STATUS: Final = replace(
-    _auth_method("AuthStatus", "status request", common_pb2.Null, auth_pb2.AuthStatusReply), names_cluster=False
+    _auth_method("AuthStatus", "status request", common_pb2.Null, auth_pb2.AuthStatusReply), sends_cluster_id=False
 )
 """The auth status request. It needs no login, so it skips cluster selection, which would need one."""
 AUTH_ENABLE: Final = _auth_method(

@@ -9,7 +9,7 @@ from enum import Enum
 from typing import Final
 
 from meteora.client.errors import HistoryGone, LeaseLost
-from meteora.client.net.reasons import TOO_LONG, is_tls_mistake, why_not_connected
+from meteora.client.net.reasons import TOO_LONG, is_tls_misconfiguration, why_not_connected
 from meteora.errors import (
     HISTORY_ADVICE,
     NO_ROOM,
@@ -57,7 +57,7 @@ class Failure:
     reason: str
     error: type[RequestError] = NotApplied
     """The error for a REFUSED request; other outcomes don't use it."""
-    is_lasting: bool = False
+    is_permanent: bool = False
     """Whether a retry at the same endpoint would also fail, because of a certificate or TLS mismatch."""
     is_foreign: bool = False
     """Whether the node is outside the client's cluster."""
@@ -70,7 +70,7 @@ class Failure:
         return "no answer" in self.reason
 
     @property
-    def is_silence(self) -> bool:
+    def is_unresponsive(self) -> bool:
         """Whether the node might have responded with a longer timeout."""
         return self.outcome is AttemptOutcome.UNKNOWN or self.is_timeout
 
@@ -132,15 +132,15 @@ _UNSERVED: Final = frozenset({StatusCode.UNIMPLEMENTED, StatusCode.PERMISSION_DE
 
 def not_connected(error: BaseException | str) -> Failure:
     """Return the failure for an attempt that could not connect."""
-    return Failure(AttemptOutcome.UNSERVED, why_not_connected(error), is_lasting=is_tls_mistake(error))
+    return Failure(AttemptOutcome.UNSERVED, why_not_connected(error), is_permanent=is_tls_misconfiguration(error))
 
 
-def of_other_cluster(cluster_id: int) -> Failure:
+def other_cluster_failure(cluster_id: int) -> Failure:
     """Return the failure for a node that reports a different cluster id."""
     return Failure(AttemptOutcome.UNSERVED, f"belongs to another cluster, {cluster_id:016x}", is_foreign=True)
 
 
-def not_taken(ended: StreamEnded) -> Failure:
+def call_not_started(ended: StreamEnded) -> Failure:
     """Return the failure for a call that could not start, because the connection was closed or at its stream limit."""
     return Failure(AttemptOutcome.NOT_APPLIED, str(ended))
 

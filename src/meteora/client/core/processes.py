@@ -37,7 +37,7 @@ def this_process() -> tuple[int, int]:
     return _forks, os.getpid()
 
 
-class Home:
+class OwnerProcess:
     """The process that owns an object. A forked child inherits a copy of the object, but can't use it."""
 
     def __init__(self) -> None:
@@ -73,5 +73,5 @@ class PerProcess(Generic[T]):
 
 def finalize_socket(owner: object, sock: socket.socket, close: Callable[[], object] = lambda: None) -> None:
     """Call `close` when `owner` is garbage-collected or at exit. In a child process, only detach the socket."""
-    home = Home()
+    home = OwnerProcess()
     weakref.finalize(owner, lambda: close() if home.is_here else sock.detach())

@@ -22,7 +22,7 @@ from meteora.client.core.processes import PerProcess
 from meteora.http2 import Header
 from meteora.pb import kv_pb2
 
-NameWrite = Callable[[bool], kv_pb2.RequestId]
+RequestIdFactory = Callable[[bool], kv_pb2.RequestId]
 """A function that returns a write's request id, given whether an earlier attempt may have been applied."""
 
 CLOCK_JUMP_SECONDS: Final = 0.5
@@ -89,12 +89,12 @@ class RequestIds:
         """Return a random client-chosen lease id."""
         return self._new_client_id() % (2**63 - 1) + 1
 
-    def issue(self, name: "RequestName | None" = None) -> "RequestName":
+    def issue(self, name: "RequestIdHandle | None" = None) -> "RequestIdHandle":
         """Return a context manager for one write's id, which is outstanding from the first attempt until exit.
 
         Pass `name` to reuse the id from an earlier attempt.
         """
-        return name or RequestName(self)
+        return name or RequestIdHandle(self)
 
     def current(self) -> Series:
         """Return the series for new writes. Start a new series if the clock has jumped."""
@@ -108,7 +108,7 @@ class RequestIds:
         self._holders.get()[0] = Series(self._new_client_id())
 
 
-class RequestName:
+class RequestIdHandle:
     """A context manager that owns a write's request id. It provides a function that builds the id for each attempt."""
 
     __slots__ = ("_ids", "_sequence", "_series")
@@ -119,7 +119,7 @@ class RequestName:
         """The id's series; None before the first attempt."""
         self._sequence = sequence
 
-    def __enter__(self) -> NameWrite:
+    def __enter__(self) -> RequestIdFactory:
         return self._name
 
     def __exit__(self, *_: object) -> None:

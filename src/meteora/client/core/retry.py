@@ -40,9 +40,9 @@ from meteora.client.core.outcome import (
     Failure,
     failure_of_node,
     failure_of_state,
-    of_other_cluster,
+    other_cluster_failure,
 )
-from meteora.client.core.request_ids import RequestName
+from meteora.client.core.request_ids import RequestIdHandle
 from meteora.client.core.routing import Routes
 from meteora.client.errors import NoRoomInWrite, NotSupported, TooSlow
 from meteora.errors import NoRoom, NotApplied, OutcomeUnknown, Overloaded, RequestError
@@ -104,7 +104,7 @@ class FirstAttempt(NamedTuple):
     endpoint: str = ""
     failure: Failure | None = None
     """The failure; None if the attempt had no effect and does not count as failed."""
-    name: RequestName | None = None
+    name: RequestIdHandle | None = None
     """The request id, for a write."""
 
 
@@ -152,12 +152,12 @@ class Attempts:
         self._request = request
         self._is_guarded = method.is_write or method.needs_revisions
         """Whether to send the request only to an endpoint that has responded before."""
-        self._needs_majority = method.needs_majority
+        self._needs_quorum = method.needs_quorum
         self._routes = routes
         self._timeout_seconds = timeout_seconds
         self._deadline_seconds = now_seconds + timeout_seconds
         self._chance = chance
-        self._asked_this_round: set[str] = set()
+        self._tried_this_round: set[str] = set()
         self._next_endpoint = ""
         """The endpoint for the next attempt, if the previous attempt determined it."""
         self._has_met_other_cluster = False
@@ -165,7 +165,7 @@ class Attempts:
         self._pauses = 0
         self._must_pause = False
         self._must_probe = False
-        self._is_in_doubt = False
+        self._is_outcome_unknown = False
         self._lacks_id = False
         """Whether a write with an unknown outcome involves etcd, which ignores request ids."""
         self._is_overloaded = False
@@ -182,33 +182,33 @@ class Attempts:
     def _has_balancer_failed(self) -> bool:
         """Return whether this round has tried all configured endpoints, and one of them is not a member's address."""
         seeds, members = self._routes.seeds, self._routes.members.values()
-        return self._asked_this_round.issuperset(seeds) and any(each not in members for each in seeds)
+        return self._tried_this_round.issuperset(seeds) and any(each not in members for each in seeds)
 
-    def go_on(self, first: FirstAttempt, now_seconds: float) -> None:
+    def proceed(self, first: FirstAttempt, now_seconds: float) -> None:
         """Record a fast-path attempt. Raise the final error if a retry can't succeed."""
         if first.failure is not None:
             self._is_begun = True
-            self._asked_this_round.add(first.endpoint)
+            self._tried_this_round.add(first.endpoint)
             self.failed(Attempt(first.endpoint, 0.0, 0.0, False, False), first.failure, now_seconds)
 
     def next_attempt(self, now_seconds: float) -> Attempt:
         """Return the next attempt. Raise the final error, a `RequestError`, if there is no time left."""
         if self._unusable and self._unusable.issuperset(self._routes.order(now_seconds)):
-            raise self._given_up("by any endpoint")
+            raise self._final_error("by any endpoint")
         candidates = self._candidates(now_seconds)
         pause = self._next_pause_seconds() if self._must_pause else 0.0
         left_seconds = self._deadline_seconds - now_seconds - pause
         if left_seconds < MIN_ATTEMPT_SECONDS and self._is_begun:
-            raise self._given_up(f"within {self._timeout_seconds:g} s")
+            raise self._final_error(f"within {self._timeout_seconds:g} s")
         self._is_begun = True
         endpoint, self._next_endpoint = self._next_endpoint or candidates[0], ""
         shares = len(candidates)
         if not self._routes.is_answering(endpoint) and self._has_balancer_failed():
             shares += len(self._routes.endpoints)
-        elif self._is_reached and self._asked_this_round and self._routes.is_doubtful(endpoint):
+        elif self._is_reached and self._tried_this_round and self._routes.needs_probe(endpoint):
             shares = max(shares, 2)
         timeout_seconds = _share_seconds(left_seconds, shares)
-        is_guarded = self._is_guarded or (self._method.names_cluster and self._routes.is_doubtful(endpoint))
+        is_guarded = self._is_guarded or (self._method.sends_cluster_id and self._routes.needs_probe(endpoint))
         is_probe = is_guarded and not self._routes.is_answering(endpoint)
         if self._method.needs_revisions and self._routes.level < LEVEL_OF_REVISIONS:
             is_probe = True
@@ -216,34 +216,34 @@ class Attempts:
         # Verify that the server is still etcd before raising `NotSupported`.
         if is_probe or self._must_probe or (etcd_id and needs_meteora(self._method)):
             self._must_probe = False
-            return Attempt(endpoint, pause, timeout_seconds, True, self._is_in_doubt)
-        self._asked_this_round.add(endpoint)
+            return Attempt(endpoint, pause, timeout_seconds, True, self._is_outcome_unknown)
+        self._tried_this_round.add(endpoint)
         if etcd_id and self._method.is_write:
-            if self._is_in_doubt:
-                self._go_on_without_id()
-            elif not self._is_harmless():
+            if self._is_outcome_unknown:
+                self._continue_without_id()
+            elif not self._is_idempotent():
                 timeout_seconds = left_seconds  # This write can't be retried after a timeout.
         spare_seconds = 0.0 if self._method is LEASE_KEEP_ALIVE else left_seconds - timeout_seconds
-        return Attempt(endpoint, pause, timeout_seconds, False, self._is_in_doubt, etcd_id, spare_seconds)
+        return Attempt(endpoint, pause, timeout_seconds, False, self._is_outcome_unknown, etcd_id, spare_seconds)
 
-    def _is_harmless(self) -> bool:
-        is_harmless = self._method.is_harmless
-        return is_harmless is not None and self._request is not None and is_harmless(self._request(True))
+    def _is_idempotent(self) -> bool:
+        is_idempotent = self._method.is_idempotent
+        return is_idempotent is not None and self._request is not None and is_idempotent(self._request(True))
 
-    def _go_on_without_id(self) -> None:
+    def _continue_without_id(self) -> None:
         """Raise `OutcomeUnknown` unless the write can be sent again without a request id."""
         self._lacks_id = True
-        if not self._is_harmless():
-            raise self._given_up("that etcd could apply twice if it were retried")
+        if not self._is_idempotent():
+            raise self._final_error("that etcd could apply twice if it were retried")
 
     def _candidates(self, now_seconds: float) -> list[str]:
         order = self._routes.order(now_seconds, is_read=self._method.is_read)
-        if not self._asked_this_round:
+        if not self._tried_this_round:
             return order
-        candidates = [endpoint for endpoint in order if endpoint not in self._asked_this_round]
+        candidates = [endpoint for endpoint in order if endpoint not in self._tried_this_round]
         if candidates:
             return candidates
-        self._asked_this_round.clear()
+        self._tried_this_round.clear()
         self._must_pause = True
         return order
 
@@ -261,7 +261,7 @@ class Attempts:
     def probed(self, attempt: Attempt, result: raft_pb2.NodeStatusReply | Failure, now_seconds: float) -> None:
         """Process the result of a status request. Raise the final `RequestError` if a retry can't succeed."""
         if not isinstance(result, Failure) and result.cluster_id != self._routes.cluster_id:
-            result = of_other_cluster(result.cluster_id)
+            result = other_cluster_failure(result.cluster_id)
         if not isinstance(result, Failure):
             result = failure_of_node(result) or result
         if not isinstance(result, Failure):
@@ -278,7 +278,7 @@ class Attempts:
             if self._method.needs_revisions and result.level < LEVEL_OF_REVISIONS:
                 self._note_missing_revisions(attempt, result, now_seconds)
             return
-        self._asked_this_round.add(attempt.endpoint)
+        self._tried_this_round.add(attempt.endpoint)
         # The write itself was not sent.
         outcome = AttemptOutcome.UNSERVED if result.outcome is AttemptOutcome.UNKNOWN else result.outcome
         self.failed(attempt, replace(result, outcome=outcome), now_seconds)
@@ -290,7 +290,7 @@ class Attempts:
                 f"the {self._method.name} needs revisions, which this cluster does not have: all members must run"
                 f" {since(LEVEL_OF_REVISIONS)} ({attempt.endpoint} runs an older one)"
             )
-        self._asked_this_round.add(attempt.endpoint)
+        self._tried_this_round.add(attempt.endpoint)
         reason = f"the cluster has no revisions yet: {status.older_members or 'they are about to be enabled'}"
         self.failed(attempt, Failure(AttemptOutcome.NOT_APPLIED, reason), now_seconds)
 
@@ -299,8 +299,8 @@ class Attempts:
         if isinstance(reply, kv_pb2.Result):
             return True  # The batcher has already updated the routes, and returns only successful results.
         if self._lacks_id and isinstance(reply, rpc_pb2.TxnResponse) and not reply.succeeded:
-            raise self._given_up("before its conditions failed")
-        if (attempt.etcd_id or self._method.needs_revisions) and not self._routes.is_doubtful(attempt.endpoint):
+            raise self._final_error("before its conditions failed")
+        if (attempt.etcd_id or self._method.needs_revisions) and not self._routes.needs_probe(attempt.endpoint):
             # This reply does not identify the leader, so a partitioned member would stay first and delay every request.
             for endpoint in self._unable - {attempt.endpoint}:
                 self._routes.distrust(endpoint, now_seconds)
@@ -310,7 +310,7 @@ class Attempts:
             self._routes.note_term(cast("EtcdResponse", reply).header.raft_term)
             return True
         reply = cast("MemberReply", reply)
-        if self._method.names_cluster:
+        if self._method.sends_cluster_id:
             self._routes.learn(attempt.endpoint, kv_addresses(reply), reply.leader_id)
         failure = (
             failure_of_node(reply) if isinstance(reply, raft_pb2.NodeStatusReply) else failure_of_state(reply.state)
@@ -325,8 +325,8 @@ class Attempts:
         if failure is UNVERIFIED:
             self._probe_next(attempt.endpoint)
             return
-        self._needs_majority |= failure.reason.startswith(NO_LOGIN)
-        (self._unusable.add if failure.is_lasting else self._unusable.discard)(attempt.endpoint)
+        self._needs_quorum |= failure.reason.startswith(NO_LOGIN)
+        (self._unusable.add if failure.is_permanent else self._unusable.discard)(attempt.endpoint)
         if failure.outcome is AttemptOutcome.NOT_APPLIED:
             self._unable.add(attempt.endpoint)
         # A replica that is partitioned from the leader still responds, and would delay every read.
@@ -341,9 +341,9 @@ class Attempts:
             self._is_reached = True
             self._is_overloaded = self._must_pause = failure.outcome is AttemptOutcome.OVERLOADED
         if self._method.is_write and failure.outcome is AttemptOutcome.UNKNOWN:
-            self._is_in_doubt = True
+            self._is_outcome_unknown = True
             if attempt.etcd_id:
-                self._go_on_without_id()
+                self._continue_without_id()
         if self._method.is_write and attempt.etcd_id and failure.error is NoRoom:
             raise NoRoomInWrite(f"the {self._method.name} may have been applied, and etcd is full: {failure.reason}")
         if failure.outcome is AttemptOutcome.REFUSED:
@@ -358,16 +358,16 @@ class Attempts:
 
     def _probe_next(self, endpoint: str) -> None:
         self._must_probe, self._next_endpoint = True, endpoint
-        self._asked_this_round.discard(endpoint)
+        self._tried_this_round.discard(endpoint)
 
     def _refused(self, failure: Failure) -> RequestError:
-        if self._is_in_doubt:
-            return self._given_up("before it was rejected")
+        if self._is_outcome_unknown:
+            return self._final_error("before it was rejected")
         return failure.error(f"the {self._method.name} was rejected: {failure.reason}")
 
-    def _given_up(self, when: str) -> RequestError:
+    def _final_error(self, when: str) -> RequestError:
         asked = "; ".join(f"{endpoint}: {reason}" for endpoint, reason in self._reasons.items()) or "no answer"
-        if self._is_in_doubt:
+        if self._is_outcome_unknown:
             return OutcomeUnknown(
                 f"no answer to the {self._method.name} {when}: it may have been applied, may still be, or may fail"
                 f" ({asked}). Read the data before trying again"
@@ -385,7 +385,7 @@ class Attempts:
             return TooSlow(
                 f"the {self._method.name} did not finish {when} ({asked}). {self._advice('raise the timeout')}"
             )
-        needed = MAJORITY_RUNS if self._needs_majority and self._is_reached else "a node is running there"
+        needed = MAJORITY_RUNS if self._needs_quorum and self._is_reached else "a node is running there"
         step = f"check that {needed} and can be reached, then try again"
         if {self._causes.get(endpoint) for endpoint in self._reasons} == {AT_LEARNER}:
             step = "use the address of a voter"
@@ -423,7 +423,7 @@ class StreamAttempts:
             yield endpoint
             if self.has_new_token:
                 yield endpoint
-        raise self._given_up()
+        raise self._final_error()
 
     def failed(self, endpoint: str, failure: Failure) -> None:
         """Process a failed attempt. Raise a `RequestError` if the request was rejected or the stream had started."""
@@ -434,7 +434,7 @@ class StreamAttempts:
         self._is_overloaded = failure.outcome is AttemptOutcome.OVERLOADED
         self._reasons[endpoint] = failure.reason
 
-    def _given_up(self) -> RequestError:
+    def _final_error(self) -> RequestError:
         asked = "; ".join(f"{endpoint}: {reason}" for endpoint, reason in self._reasons.items())
         kind = Overloaded if self._is_overloaded else NotApplied
         return kind(f"no node served the {self._method_name} ({asked})")

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from meteora.addresses import reachable_endpoint
 
-DISTRUST_SECONDS: Final = 10.0
+FAILURE_PENALTY_SECONDS: Final = 10.0
 """Seconds for which a failed endpoint is tried last. Long enough that an unreachable member rarely costs an attempt,
 and short enough that the client finds a restarted leader.
 """
@@ -81,7 +81,7 @@ class Routes:
         self.level = max(self.level, level) if etcd_id == self.etcd_id else level
         self.etcd_id = etcd_id
 
-    def is_doubtful(self, endpoint: str) -> bool:
+    def needs_probe(self, endpoint: str) -> bool:
         """Return whether the client must verify which cluster `endpoint` belongs to."""
         return not self.cluster_id or endpoint in self._failed_at_seconds
 
@@ -113,7 +113,7 @@ class Routes:
 
     def _is_distrusted(self, endpoint: str, now_seconds: float) -> bool:
         failed_at_seconds = self._failed_at_seconds.get(endpoint)
-        return failed_at_seconds is not None and now_seconds - failed_at_seconds < DISTRUST_SECONDS
+        return failed_at_seconds is not None and now_seconds - failed_at_seconds < FAILURE_PENALTY_SECONDS
 
     def learn(self, answered_by: str, advertised: Mapping[int, str], leader_id: int) -> None:
         """Update the members' KV addresses by id, and the leader (0 if unknown), from a reply."""
@@ -139,7 +139,7 @@ class Routes:
         self.distrust(endpoint, -inf)
 
     def distrust(self, endpoint: str, now_seconds: float) -> None:
-        """Move a failed endpoint to the end of the order for `DISTRUST_SECONDS`."""
+        """Move a failed endpoint to the end of the order for `FAILURE_PENALTY_SECONDS`."""
         self._failed_at_seconds[endpoint] = now_seconds
         self._answering.discard(endpoint)
 

@@ -28,8 +28,8 @@ from meteora.client.core.outcome import (
     CLIENT_CLOSING,
     UNVERIFIED,
     Failure,
+    call_not_started,
     not_connected,
-    not_taken,
 )
 from meteora.client.core.processes import PerProcess, finalize_socket
 from meteora.client.net.bidi_stream import BidiStream
@@ -43,7 +43,7 @@ from meteora.http2.headers import encode_headers
 from meteora.rpc.client.call import ClientCall
 from meteora.rpc.wire.status import CallFailed
 
-STANDSTILL_SECONDS: Final = 4 * KEEPALIVE_SECONDS
+MAX_SILENCE_SECONDS: Final = 4 * KEEPALIVE_SECONDS
 """Seconds without data after which a connection is presumed lost. Keepalive pings prevent such a gap unless the event
 loop was not running.
 """
@@ -85,7 +85,7 @@ class _Links:
     def usable(self, endpoint: str) -> NodeConnection | None:
         """Return an open connection that can accept a call, or None."""
         for connection in self.open.get(endpoint, ()):
-            if connection.has_stream_capacity and monotonic() - connection.heard_seconds < STANDSTILL_SECONDS:
+            if connection.has_stream_capacity and monotonic() - connection.last_received_seconds < MAX_SILENCE_SECONDS:
                 return connection
         return None
 
@@ -183,7 +183,7 @@ class AsyncPool(AsyncSender[NodeConnection]):
         """The batcher's queues on this event loop."""
         return self._links().queues
 
-    def of_loop(self, kind: type[_Part], *arguments: object) -> _Part:
+    def loop_singleton(self, kind: type[_Part], *arguments: object) -> _Part:
         """Return the client's instance of `kind` for this event loop. Create it from `arguments` on first use."""
         parts = self._links().parts
         if kind not in parts:
@@ -289,7 +289,7 @@ class AsyncPool(AsyncSender[NodeConnection]):
         try:
             call = ClientCall(connection, headers, request.SerializeToString(), has_more=has_more)
         except StreamEnded as ended:
-            return not_taken(ended)
+            return call_not_started(ended)
         return BidiStream(connection, call, method, self._has_closed)
 
     async def send_each(
@@ -351,7 +351,7 @@ class AsyncPool(AsyncSender[NodeConnection]):
     def _forget_lost(self, links: _Links, endpoint: str) -> None:
         connections = links.open.get(endpoint, [])
         for connection in list(connections):
-            is_silent = monotonic() - connection.heard_seconds >= STANDSTILL_SECONDS
+            is_silent = monotonic() - connection.last_received_seconds >= MAX_SILENCE_SECONDS
             if not connection.is_open or is_silent:
                 connections.remove(connection)
                 connection.retire()
@@ -396,7 +396,7 @@ class AsyncPool(AsyncSender[NodeConnection]):
         finalize_socket(connection.ready, sock)
         try:
             async with asyncio.timeout(DIAL_SECONDS):
-                await _shake_hands(connection, sock, context, target.server_name or address.host)
+                await _perform_handshake(connection, sock, context, target.server_name or address.host)
         except TimeoutError:
             raise TimeoutError("no answer") from None
         connection.ping_after(KEEPALIVE_SECONDS)
@@ -434,7 +434,7 @@ def _on_loop(dialling: Future[_Result]) -> asyncio.Future[_Result]:
     return wrapped
 
 
-async def _shake_hands(
+async def _perform_handshake(
     connection: NodeConnection, sock: socket.socket, context: ssl.SSLContext | None, server_name: str
 ) -> None:
     """Complete the TLS (if any) and HTTP/2 handshakes, or raise `OSError`. Close the socket on any failure."""
@@ -485,6 +485,6 @@ def _begin_call(
         else:
             timer = connection.loop.call_later(extension, time_out)
 
-    call.tell(progress)
+    call.set_listener(progress)
     timer = connection.loop.call_later(timeout_seconds, time_out)
     return end

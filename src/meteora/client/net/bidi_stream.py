@@ -29,7 +29,7 @@ class BidiStream(Generic[RequestT, ReplyT]):
         self._method = method
         self._is_closing = is_closing
         self._progress = asyncio.Event()
-        call.tell(self._progress.set)
+        call.set_listener(self._progress.set)
 
     @property
     def is_over(self) -> bool:

@@ -25,7 +25,7 @@ from functools import partial
 from typing import Any, Final, TypeVar, cast
 
 from meteora.client.core.hosts import is_green
-from meteora.client.core.processes import Home, finalize_socket
+from meteora.client.core.processes import OwnerProcess, finalize_socket
 from meteora.client.net.connection import KEEPALIVE_SECONDS, NodeConnection
 from meteora.client.net.dialling import Selector
 from meteora.clocks import monotonic
@@ -284,13 +284,13 @@ class BlockingConnection:
         """The thread that runs `_do`."""
         self._callbacks = CallbackQueue()
         self._http2 = NodeConnection(scheme, cast(asyncio.AbstractEventLoop, self._callbacks))
-        self._http2.is_in_program = True
+        self._http2.is_on_application_thread = True
         self._transport = SocketTransport(sock, self._http2, self._callbacks)
         self._watch = Watch(sock)
         self._reader: Caller | None = None
         self._callers: set[Caller] = set()
         """All waiting threads, the reader included."""
-        self._asking: set[Caller] = set()
+        self._ping_waiters: set[Caller] = set()
         """Threads that wait for any data from the node."""
         self._is_retired = False
         self.may_carry, self.note_status = self._http2.may_carry, self._http2.note_status
@@ -322,16 +322,16 @@ class BlockingConnection:
         if is_known is not None:
             return is_known
         caller = Caller()
-        self._do(partial(self._asking.add, caller))
+        self._do(partial(self._ping_waiters.add, caller))
         end_seconds = asked_seconds + min(KEEPALIVE_SECONDS, timeout_seconds)
-        return self._wait(caller, lambda: self._http2.heard_seconds >= asked_seconds, end_seconds)
+        return self._wait(caller, lambda: self._http2.last_received_seconds >= asked_seconds, end_seconds)
 
     def _is_known_alive(self, now_seconds: float) -> bool | None:
         if self._reader is None:
             # No thread has read since the last call.
             self._transport.receive()
             self._callbacks.run()
-        if not self._http2.is_open or now_seconds - self._http2.heard_seconds < TRUSTED_SECONDS:
+        if not self._http2.is_open or now_seconds - self._http2.last_received_seconds < TRUSTED_SECONDS:
             return self._http2.is_open
         self._http2.ping()
         return None
@@ -358,7 +358,7 @@ class BlockingConnection:
 
         Raise `StreamEnded` if the connection accepts no more calls.
         """
-        caller, home = Caller(), Home()
+        caller, home = Caller(), OwnerProcess()
         call = self._do(partial(_begin, caller, partial(ClientCall, self._http2, headers, message)))
         found: list[bytes] = []
 
@@ -398,7 +398,7 @@ class BlockingConnection:
                 # No call was started, so the state is consistent.
                 raise
             except BaseException:
-                self._cut()
+                self._abort()
                 raise
             finally:
                 self._owner_id = None
@@ -418,7 +418,7 @@ class BlockingConnection:
 
     def _wait(self, caller: Caller, is_done: Callable[[], bool], end_seconds: float) -> bool:
         """Wait until `is_done`, which runs within `_do`, is true. Return False on timeout or disconnect."""
-        look = partial(self._look, caller, is_done)
+        look = partial(self._poll_caller, caller, is_done)
         caller.thread_id = threading.get_ident()
         try:
             while (is_over := self._do(look)) is None:
@@ -430,12 +430,12 @@ class BlockingConnection:
                 elif self._transport.has_unsent:
                     self._write(min(left_seconds, WRITER_SECONDS))
                 elif not caller.sleep(left_seconds):
-                    self._do(partial(self._stand_in, caller))
+                    self._do(partial(self._take_over_reading, caller))
             return is_over
         finally:
             self._do(partial(self._leave, caller))
 
-    def _look(self, caller: Caller, is_done: Callable[[], bool]) -> bool | None:
+    def _poll_caller(self, caller: Caller, is_done: Callable[[], bool]) -> bool | None:
         """Return True if done, or False if the connection is closing. Otherwise add the waiter and return None."""
         if is_done():
             return True
@@ -450,12 +450,12 @@ class BlockingConnection:
             self._replace_reader(caller)
         return None
 
-    def _stand_in(self, caller: Caller) -> None:
+    def _take_over_reading(self, caller: Caller) -> None:
         """Read any available data. If there was some, take over from the stalled reader."""
-        heard_seconds = self._http2.heard_seconds
+        last_received_seconds = self._http2.last_received_seconds
         self._transport.receive()
         self._callbacks.run_timers()
-        if self._http2.heard_seconds != heard_seconds and self._reader is not caller:
+        if self._http2.last_received_seconds != last_received_seconds and self._reader is not caller:
             self._replace_reader(caller)
 
     def _replace_reader(self, caller: Caller) -> None:
@@ -465,7 +465,7 @@ class BlockingConnection:
 
     def _leave(self, caller: Caller) -> None:
         self._callers.discard(caller)
-        self._asking.discard(caller)
+        self._ping_waiters.discard(caller)
         if self._reader is caller:
             self._reader = None
         if self._reader is None and self._callers:
@@ -478,9 +478,9 @@ class BlockingConnection:
         assert reader.watch is not None
         events = selectors.EVENT_READ | (selectors.EVENT_WRITE if self._transport.has_unsent else 0)
         ready = reader.watch.wait(events, min(seconds, self._callbacks.seconds_left()))
-        self._do(partial(self._go_on, reader, ready))
+        self._do(partial(self._handle_io, reader, ready))
 
-    def _go_on(self, reader: Caller, ready: int) -> None:
+    def _handle_io(self, reader: Caller, ready: int) -> None:
         if self._reader is not reader:
             # Another thread has become the reader, and is waiting for the same bytes.
             return
@@ -488,7 +488,7 @@ class BlockingConnection:
             self._transport.send()
         if ready & selectors.EVENT_READ:
             self._transport.receive()
-            for caller in self._asking:
+            for caller in self._ping_waiters:
                 caller.wake()
         self._callbacks.run()
         self._callbacks.run_timers()
@@ -510,12 +510,12 @@ class BlockingConnection:
         """Close the connection and fail all its calls."""
 
         def close() -> None:
-            self._cut()
+            self._abort()
             self._close_if_done()
 
         self._do_later_if_interrupted(close)
 
-    def _cut(self) -> None:
+    def _abort(self) -> None:
         """Abort the connection and all its calls, regardless of its state."""
         if not self._http2.closed.done():
             self._http2.abort()
@@ -532,5 +532,5 @@ class BlockingConnection:
 
 def _begin(caller: Caller, begin: Callable[[], ClientCall]) -> ClientCall:
     call = begin()
-    call.tell(caller.wake)
+    call.set_listener(caller.wake)
     return call

@@ -16,9 +16,9 @@ from meteora.client.core.methods import Method, ReplyT, RequestT
 from meteora.client.core.outcome import (
     CLIENT_CLOSED,
     Failure,
+    call_not_started,
     failure_of,
     not_connected,
-    not_taken,
 )
 from meteora.client.core.processes import PerProcess
 from meteora.client.core.threads import Flag
@@ -122,7 +122,7 @@ class BlockingPool(Sender[BlockingConnection]):
                 reply = answer if isinstance(answer, CallFailed) else reply_of(method, answer)
                 yield failure_of(reply) if isinstance(reply, CallFailed) else reply
         except StreamEnded as ended:
-            yield not_taken(ended)
+            yield call_not_started(ended)
 
     def send_each(
         self,

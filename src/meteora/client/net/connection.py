@@ -75,7 +75,7 @@ class NodeConnection(ClientConnection):
     def __init__(self, scheme: bytes, loop: asyncio.AbstractEventLoop | None = None) -> None:
         super().__init__(scheme, loop)
         self._decoder = CachingDecoder()
-        self.heard_seconds = monotonic()
+        self.last_received_seconds = monotonic()
         """Monotonic time at which data last arrived."""
         self.ready: asyncio.Future[None] = self.loop.create_future()
         """A future that completes when the HTTP/2 handshake finishes or the connection closes."""
@@ -89,7 +89,7 @@ class NodeConnection(ClientConnection):
         self._authority = ""
         self._health_check: ClientCall | None = None
         self._uploads = Uploads()
-        self._pinged_seconds = self.heard_seconds
+        self._pinged_seconds = self.last_received_seconds
         """Time of the ping that was sent ahead of the uploads."""
         self._unary: dict[ClientCall, float] = {}
         """Active unary calls, with the extra seconds allowed for their uploads."""
@@ -100,7 +100,7 @@ class NodeConnection(ClientConnection):
 
     def may_carry(self, method: Method[Any, Any], etcd_id: int) -> bool:
         """Return whether the server is verified as `etcd_id`, or `method` needs no verification."""
-        return self._etcd_id == etcd_id or not (method.is_etcds and method.names_cluster)
+        return self._etcd_id == etcd_id or not (method.is_etcds and method.sends_cluster_id)
 
     def note_status(self, status: Status, authority: str) -> None:
         """Record the server's identity from its status."""
@@ -133,7 +133,7 @@ class NodeConnection(ClientConnection):
             self._write(frame(PING, 0, 0, call.stream.id.to_bytes(8, "big")))
         elif self.has_stream_capacity:
             self._receipts[call] = check = self._check_health()
-            check.tell(partial(self._note_arrival, call.stream.id))
+            check.set_listener(partial(self._note_arrival, call.stream.id))
 
     def _on_pong(self, payload: bytes) -> None:
         super()._on_pong(payload)
@@ -196,11 +196,11 @@ class NodeConnection(ClientConnection):
 
     @property
     def _has_stalled(self) -> bool:
-        return monotonic() - self.heard_seconds > STALL_SECONDS
+        return monotonic() - self.last_received_seconds > STALL_SECONDS
 
     @property
     def _has_answered_ping(self) -> bool:
-        return self.heard_seconds >= self._pinged_seconds
+        return self.last_received_seconds >= self._pinged_seconds
 
     def _ping_delay(self) -> float:
         return self._uploads.seconds() if self._has_answered_ping else 0.0
@@ -225,7 +225,7 @@ class NodeConnection(ClientConnection):
         self.cancel_ping()
         if self._etcd_id and self.has_stream_capacity and not self._is_retired:
             check = self._health_check = self._check_health()
-            check.tell(check.gather)
+            check.set_listener(check.gather)
         else:
             self._write(frame(PING, 0, 0, bytes(8)))
 
@@ -244,7 +244,7 @@ class NodeConnection(ClientConnection):
 
     def data_received(self, data: bytes) -> None:
         """Process incoming data and record its arrival time. Complete `ready` once the SETTINGS frame has arrived."""
-        self.heard_seconds = monotonic()
+        self.last_received_seconds = monotonic()
         super().data_received(data)
         if self._has_settings and not self.ready.done():
             self.ready.set_result(None)

@@ -19,7 +19,7 @@ from typing import Any, Final, TypeVar
 
 from meteora.client.core.threads import ensure_threads_start
 from meteora.clocks import monotonic
-from meteora.http2.dialling import ATTEMPT_DELAY_SECONDS, Address, cause_of, in_turns
+from meteora.http2.dialling import ATTEMPT_DELAY_SECONDS, Address, cause_of, interleave_families
 
 T = TypeVar("T")
 
@@ -86,7 +86,7 @@ def _settle(settle: Callable[[Any], None], outcome: object) -> bool:
     return True
 
 
-def connected_socket(host: str, port: int, is_given_up: Callable[[], bool]) -> socket.socket:
+def connected_socket(host: str, port: int, is_aborted: Callable[[], bool]) -> socket.socket:
     """Return a non-blocking socket connected to `host`.
 
     Raise `NameNotFound` if the name can't be resolved, or another `OSError` if none of its addresses is reachable.
@@ -97,16 +97,16 @@ def connected_socket(host: str, port: int, is_given_up: Callable[[], bool]) -> s
         raise NameNotFound(error.errno, error.strerror) from error
     except UnicodeError as error:
         raise NameNotFound(0, "it is not a valid name") from error
-    return _first_to_connect(in_turns([(family, address) for family, _, _, _, address in found]), is_given_up)
+    return _first_to_connect(interleave_families([(family, address) for family, _, _, _, address in found]), is_aborted)
 
 
-def _first_to_connect(addresses: Sequence[Address], is_given_up: Callable[[], bool]) -> socket.socket:
+def _first_to_connect(addresses: Sequence[Address], is_aborted: Callable[[], bool]) -> socket.socket:
     waiting = list(addresses)
     failures: list[OSError] = []
     end_seconds = monotonic() + DIAL_SECONDS + ATTEMPT_DELAY_SECONDS * len(addresses)
     with Selector() as attempts:
         try:
-            while (waiting or attempts.get_map()) and monotonic() < end_seconds and not is_given_up():
+            while (waiting or attempts.get_map()) and monotonic() < end_seconds and not is_aborted():
                 if waiting:
                     _begin(*waiting.pop(0), attempts, failures)
                 for key, _ in attempts.select(ATTEMPT_DELAY_SECONDS) if attempts.get_map() else ():
@@ -137,13 +137,13 @@ def _begin(family: int, address: Any, attempts: selectors.BaseSelector, failures
 
 
 def with_tls(
-    context: ssl.SSLContext, sock: socket.socket, server_name: str, is_given_up: Callable[[], bool]
+    context: ssl.SSLContext, sock: socket.socket, server_name: str, is_aborted: Callable[[], bool]
 ) -> ssl.SSLSocket:
     """Wrap `sock` in TLS and complete the handshake. Raise `OSError`, including `ssl.SSLError`, on failure."""
     tls = context.wrap_socket(sock, server_hostname=server_name, do_handshake_on_connect=False)
     end_seconds = monotonic() + DIAL_SECONDS
     try:
-        while monotonic() < end_seconds and not is_given_up():
+        while monotonic() < end_seconds and not is_aborted():
             try:
                 tls.do_handshake()
             except ssl.SSLWantReadError:

@@ -19,7 +19,7 @@ TOO_LONG: Final = "it is larger than the node's limit"
 OWN_CERTIFICATE: Final = "the certificate of this client"
 WANTED_CERTIFICATE: Final = "the other end requires a certificate"
 
-_OF_ANOTHER_HOST: Final = frozenset({62, 64})
+_HOST_MISMATCH: Final = frozenset({62, 64})
 """OpenSSL's codes for a host name or IP address mismatch."""
 
 _NOT_SIGNED: Final = frozenset({18, 19, 20, 21})
@@ -29,11 +29,11 @@ _NOT_SIGNED: Final = frozenset({18, 19, 20, 21})
 def why_not_connected(error: BaseException | str) -> str:
     """Describe a connection failure, given an exception or a message."""
     if isinstance(error, NameNotFound):
-        return f"its name can't be looked up: {error.strerror}"
+        return f"can't resolve its host name: {error.strerror}"
     return f"can't connect: {_cause(error)}"
 
 
-def is_tls_mistake(error: BaseException | str) -> bool:
+def is_tls_misconfiguration(error: BaseException | str) -> bool:
     """Return whether the error is a certificate or TLS mismatch, which a retry would not fix."""
     if isinstance(error, ssl.SSLError):
         return not isinstance(error, ssl.SSLZeroReturnError | ssl.SSLEOFError)
@@ -54,7 +54,7 @@ def _cause(error: BaseException | str) -> str:
 
 
 def _why_not_trusted(error: ssl.SSLCertVerificationError) -> str:
-    if error.verify_code in _OF_ANOTHER_HOST:
+    if error.verify_code in _HOST_MISMATCH:
         return f"its certificate is for another host: connect to a name in the certificate, or {EXPECTED_NAME}"
     if error.verify_code in _NOT_SIGNED:
         return f"its certificate is not accepted: it is not signed by {TRUSTED_CA}"

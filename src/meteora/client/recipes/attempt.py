@@ -69,7 +69,7 @@ class Attempt:
                 self._is_counted_ahead = True
                 await self._count(self._number)
                 return True
-            await self._set_aside()
+            await self._dead_letter()
         return False
 
     async def take_back(self) -> None:
@@ -101,7 +101,7 @@ class Attempt:
                 # The conflict was not caused by an unacknowledged put from this job.
                 break
         with suppress(RequestError):
-            await self._forget()
+            await self._delete_count()
 
     async def fail(self, error: BaseException) -> None:
         """Record a failed attempt. Suppress request errors, so that the application sees the original `error`."""
@@ -125,7 +125,7 @@ class Attempt:
                             break
                     else:
                         return
-                await self._forget()
+                await self._delete_count()
 
     async def _hold_back(self, error: BaseException) -> None:
         if isinstance(error, NoRoom):
@@ -136,7 +136,7 @@ class Attempt:
         elif is_stop(error) and self._number <= FREE_CANCELLATIONS:
             await self._count(self._number)
         elif self._number == self._limit:
-            await self._set_aside()
+            await self._dead_letter()
         else:
             await self._count(self._number)
             await self._pause(self._number)
@@ -160,7 +160,7 @@ class Attempt:
         claim = Put(queue_key(self.job.name, lease.lease_id), PAUSED, lease)
         await self._calls.write(TRANSACTION, transaction_of([claim], [self.job.held, self.progress.unchanged]))
 
-    async def _set_aside(self) -> None:
+    async def _dead_letter(self) -> None:
         item = await read_entry(self._calls, self.job.item.key) or self.job.item
         name = as_bytes(item.key)[len(self._prefix) :]
         aside = Put(b"%s%s%s@%d" % (self._prefix, FAILED_FOLDER.encode(), name, item.created), item.value)
@@ -168,6 +168,6 @@ class Attempt:
             aside, Delete(item.key), Delete(self._record_key), when=[self.progress.unchanged]
         )
 
-    async def _forget(self) -> None:
+    async def _delete_count(self) -> None:
         if self.progress.record.lease is None:
             await self._calls.write(TRANSACTION, transaction_of([Delete(self._record_key)], [self.job.held]))

@@ -20,7 +20,7 @@ from meteora.client._generated.calls import Calls
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.core.hosts import refuse_eventlet, warn_of_uwsgi
 from meteora.client.core.outcome import CLIENT_CLOSED
-from meteora.client.core.processes import Home, PerProcess
+from meteora.client.core.processes import OwnerProcess, PerProcess
 from meteora.client.core.threads import Flag, start_thread
 from meteora.client.errors import LeaseLost, with_unknown
 from meteora.client.recipes.blocking_lock import warn_while_open
@@ -45,14 +45,14 @@ class _BlockStopped(SystemExit):
     """Like `_BlockFailed`, but for an exit or interrupt, which is not a job failure."""
 
 
-class _BlockFoundNoRoom(_BlockFailed, NoRoom):
+class _BlockStoreFull(_BlockFailed, NoRoom):
     """Like `_BlockFailed`, but for a full store, which does not use up one of the job's attempts."""
 
 
 def _ending_of(error: BaseException) -> type[BaseException]:
     if is_stop(error):
         return _BlockStopped
-    return _BlockFoundNoRoom if isinstance(error, NoRoom) else _BlockFailed
+    return _BlockStoreFull if isinstance(error, NoRoom) else _BlockFailed
 
 
 class _Loop:
@@ -66,7 +66,7 @@ class _Loop:
         """The callers' tasks. A forked child must not garbage-collect them, because their cleanup uses the parent's
         file descriptors.
         """
-        self._home = Home()
+        self._home = OwnerProcess()
         self._stop = asyncio.Event()
         self._loops: list[asyncio.AbstractEventLoop] = []
         """The started loops. If callers race to start the thread, the first loop wins and the others exit."""
@@ -179,7 +179,7 @@ class _Task(Generic[T]):
             self._loop.call(lambda: self._task and self._task.cancel())
 
 
-class _Stay(_Task[None], Generic[T]):
+class _ContextTask(_Task[None], Generic[T]):
     """A task that keeps an async context manager open while another thread runs the `with` block."""
 
     def __init__(self, loop: _Loop, context: Callable[[AsyncCalls], AbstractAsyncContextManager[T]]) -> None:
@@ -272,7 +272,7 @@ class Background:
 
         `wrap` builds the yielded value from the context's value and a flag that is set when the context exits.
         """
-        stay = _Stay(self._loops.get(), context)
+        stay = _ContextTask(self._loops.get(), context)
         try:
             value = wrap(*stay.enter())
             try:

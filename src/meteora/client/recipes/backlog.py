@@ -27,7 +27,7 @@ REMEMBERED_QUEUES: Final = 64
 CANDIDATES: Final = 8
 """Maximum free jobs to try in one transaction, because other clients also compete for the oldest job."""
 
-CROWD: Final = 1_000
+MAX_IDLE_CLIENTS: Final = 1_000
 """Number of idle clients that the random delay is tuned for. The base delay is up to ln(1000), or 7, claim times."""
 
 MAX_BACKOFF: Final = 4
@@ -44,7 +44,7 @@ class Backlog:
     def __init__(self, calls: AsyncCalls, prefix: Prefix) -> None:
         self._calls = calls
         self.follower = QueueFollower(calls, prefix, self._candidates)
-        self._line = asyncio.Lock()
+        self._waiter_lock = asyncio.Lock()
         self._wanted: set[str] = set()
         """The jobs that tasks are claiming."""
         self._has_won = False
@@ -70,7 +70,7 @@ class Backlog:
             else:
                 backoff, losses = min(2**losses, MAX_BACKOFF), 0
                 try:
-                    async with asyncio.timeout(None if seconds == inf else seconds), self._line:
+                    async with asyncio.timeout(None if seconds == inf else seconds), self._waiter_lock:
                         await self._wait(backoff)
                 except TimeoutError:
                     # Rounding may leave the clock just short of the deadline.
@@ -86,7 +86,7 @@ class Backlog:
             elif self._has_won:
                 return
             elif due_at == inf:
-                due_at = clock() + backoff * self._claim_seconds * log1p(CROWD * self._calls.chance())
+                due_at = clock() + backoff * self._claim_seconds * log1p(MAX_IDLE_CLIENTS * self._calls.chance())
             elif (seconds := due_at - clock()) > MIN_CLAIM_SECONDS / 100:
                 await follower.follow(seconds)
             else:
@@ -124,7 +124,7 @@ class _Backlogs(dict[bytes, Backlog]):
 
 def backlog_of(calls: AsyncCalls, prefix: Prefix) -> Backlog:
     """Return the backlog that the tasks of this event loop share."""
-    backlogs = calls.pool.of_loop(_Backlogs)
+    backlogs = calls.pool.loop_singleton(_Backlogs)
     backlog = backlogs[prefix] = backlogs.pop(prefix) if prefix in backlogs else Backlog(calls, prefix)
     if len(backlogs) > REMEMBERED_QUEUES:
         del backlogs[next(iter(backlogs))]

@@ -13,7 +13,7 @@ from meteora.client._generated.calls import Calls
 from meteora.client.aio.calls import AsyncCalls
 from meteora.client.core.arguments import as_name
 from meteora.client.core.prefixes import queue_prefix, state_prefix
-from meteora.client.core.processes import Home
+from meteora.client.core.processes import OwnerProcess
 from meteora.client.entries import Change
 from meteora.client.errors import LockLost
 from meteora.client.recipes.announcement import AsyncAnnouncement, announcing
@@ -27,7 +27,7 @@ from meteora.client.recipes.jobs import taking
 from meteora.client.recipes.lease import leasing
 from meteora.client.recipes.lock import AsyncLock, Stop, Stopped, locking
 from meteora.client.recipes.lock_handles import LockHandle
-from meteora.client.recipes.lock_kinds import EXCLUSIVE, READER, LockKind, one_of
+from meteora.client.recipes.lock_kinds import EXCLUSIVE, READER, LockKind, semaphore_kind
 from meteora.client.recipes.mirror import mirror_source
 from meteora.client.recipes.parsed import Parsed_co
 from meteora.client.recipes.shared import shared_source
@@ -42,7 +42,7 @@ class Changes(Iterator[Change]):
     def __init__(self, background: Background, changes: ChangeStream) -> None:
         self._background = background
         self._changes = changes
-        self._home = Home()
+        self._home = OwnerProcess()
 
     @property
     def revision(self) -> int:
@@ -66,7 +66,7 @@ class Announcement:
     def __init__(self, background: Background, announcement: AsyncAnnouncement) -> None:
         self._background = background
         self._announcement = announcement
-        self._home = Home()
+        self._home = OwnerProcess()
 
     def set(self, value: bytes | str) -> None:
         """Update the key's value. The key is still deleted when the block exits."""
@@ -249,7 +249,7 @@ class Coordination:
 
         Clients are served in order, and must all pass the same limit. Otherwise this works like `lock`.
         """
-        return self._lock(name, value, ttl_seconds, wait_seconds, kind=one_of(limit))
+        return self._lock(name, value, ttl_seconds, wait_seconds, kind=semaphore_kind(limit))
 
     def read_lock(
         self, name: str, *, value: bytes | str = b"", ttl_seconds: float = 10.0, wait_seconds: float | None = None
@@ -333,7 +333,7 @@ class Coordination:
         while True:
             try:
                 with self._lock(name, value, ttl_seconds, None, is_known=term is not None, stop=stop) as term:
-                    return _acted(act(term))
+                    return _reject_coroutine(act(term))
             except Stopped:
                 return None
             except LockLost as lost:
@@ -342,7 +342,7 @@ class Coordination:
                     raise
 
 
-def _acted(result: T) -> T:
+def _reject_coroutine(result: T) -> T:
     """Return the result of `act`. Reject a coroutine, which would run after the lock is released."""
     if inspect.iscoroutine(result):
         result.close()

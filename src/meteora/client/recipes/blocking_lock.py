@@ -5,7 +5,7 @@ from collections.abc import Callable
 
 from meteora.client._generated.calls import Calls
 from meteora.client._generated.fence import FencedWriter
-from meteora.client.core.processes import Home
+from meteora.client.core.processes import OwnerProcess
 from meteora.client.recipes.lease import AsyncLease, HeldLease
 from meteora.client.recipes.lock import AsyncLock
 
@@ -25,7 +25,7 @@ class Lease:
         """The lease's id in the cluster."""
         self.ttl_seconds = lease.ttl_seconds
         """Seconds from the last renewal until the lease expires."""
-        self._home = Home()
+        self._home = OwnerProcess()
         self._lost = lost or threading.Event()
         self._lease = lease
 

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast
 
 from meteora.client.core.arguments import checked_number, is_met
-from meteora.client.core.processes import Home
+from meteora.client.core.processes import OwnerProcess
 from meteora.client.recipes.background import Background
 from meteora.client.recipes.blocks import block
 from meteora.client.recipes.handles import IN_BLOCK, Source
@@ -24,7 +24,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class _Lasting(Generic[F]):
+class _LazyHandle(Generic[F]):
     """Base class of `Mirror` and `Shared`, which open in a `with` block or else on first use in each process."""
 
     _name: str
@@ -32,15 +32,15 @@ class _Lasting(Generic[F]):
     def __init__(self, background: Background, source: Source[F]) -> None:
         self._background = background
         self._source = source
-        self._opened: tuple[Home, F] | None = None
+        self._opened: tuple[OwnerProcess, F] | None = None
         self._block: AbstractContextManager[F] | None = None
         self._has_had_block = False
 
     def __enter__(self) -> Self:
         if self._block is not None:
             raise RuntimeError(IN_BLOCK)
-        opening = _staying(self._background, self._source)
-        self._opened = Home(), opening.__enter__()
+        opening = _open_context(self._background, self._source)
+        self._opened = OwnerProcess(), opening.__enter__()
         self._block, self._has_had_block = opening, True
         return self
 
@@ -49,11 +49,11 @@ class _Lasting(Generic[F]):
         assert opened is not None
         opened.__exit__(*ending)
 
-    def _open(self) -> tuple[Home, F]:
+    def _open(self) -> tuple[OwnerProcess, F]:
         opened = self._opened
         if opened is None or not (self._has_had_block or (opened[0].is_here and is_following(opened[1]))):
             value = self._background.follow(self._source, opened[1] if opened else None)
-            opened = self._opened = Home(), _parsed(value)
+            opened = self._opened = OwnerProcess(), _parsed(value)
         return opened
 
     def _here(self) -> F:
@@ -65,7 +65,7 @@ class _Lasting(Generic[F]):
 
 
 @block("client.mirror(...) as mirror")
-def _staying(background: Background, source: Source[F]) -> Generator[F, None, None]:
+def _open_context(background: Background, source: Source[F]) -> Generator[F, None, None]:
     yield from background.stay(lambda calls: source.context(calls, None), lambda value, _: _parsed(value))
 
 
@@ -74,7 +74,7 @@ def _parsed(value: F) -> F:
     return value
 
 
-class Mirror(_Lasting[AsyncMirror], LiveMapping, Generic[Parsed_co]):
+class Mirror(_LazyHandle[AsyncMirror], LiveMapping, Generic[Parsed_co]):
     """A live local copy of the entries under a prefix. Its keys omit the prefix."""
 
     _name = "mirror"
@@ -157,7 +157,7 @@ _running_for: ContextVar[Background | None] = ContextVar("running_for", default=
 """The client's background loop while a function passed to `run` executes, and None otherwise."""
 
 
-class Shared(_Lasting[AsyncShared], SharedMapping, Generic[Parsed_co]):
+class Shared(_LazyHandle[AsyncShared], SharedMapping, Generic[Parsed_co]):
     """The JSON values under a prefix. Keys omit the prefix. Reads are local and include this object's writes."""
 
     _name = "shared state"

@@ -77,7 +77,7 @@ class ClientLoop(asyncio.SelectorEventLoop, _Unlogged):
     def __init__(self) -> None:
         self._workers: set[_Worker] = set()
         self._idle: list[_Worker] = []
-        self.logs = Errands(MAX_WAITING_LOGS)
+        self.logs = SerialWorkQueue(MAX_WAITING_LOGS)
         super().__init__()
         self.set_debug(False)
 
@@ -131,7 +131,7 @@ class ClientLoop(asyncio.SelectorEventLoop, _Unlogged):
             self._workers.pop().join(max(deadline - monotonic(), 0.0))
 
 
-class Errands:
+class SerialWorkQueue:
     """A queue of functions that a `ClientLoop` runs sequentially in worker threads."""
 
     def __init__(self, max_waiting: int) -> None:

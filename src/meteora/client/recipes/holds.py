@@ -23,7 +23,7 @@ from types import CodeType, FrameType
 from typing import Any, Final, Generic, TypeVar
 
 from meteora.client.core.arguments import as_bytes
-from meteora.client.core.processes import Home
+from meteora.client.core.processes import OwnerProcess
 from meteora.client.errors import LockBusy
 from meteora.client.recipes.client_loop import log_warning
 from meteora.client.recipes.lock_kinds import LockKind, describe
@@ -34,7 +34,7 @@ MAX_LOST: Final = 1000
 B = TypeVar("B")
 
 
-class Way(Enum):
+class AcquireMethod(Enum):
     """The mechanism that acquired a lock."""
 
     ACQUIRE = auto()
@@ -47,7 +47,7 @@ class Way(Enum):
 class Hold:
     """One acquisition."""
 
-    way: Way
+    way: AcquireMethod
     caller: object
     """The thread or task that requested the lock."""
     generator: object
@@ -55,7 +55,7 @@ class Hold:
     wrapper: int | None
     """The `id` of the application's context manager whose `__enter__` requested the lock, or None."""
     holds: "weakref.ref[Holds[Any]]"
-    home: Home = field(default_factory=Home)
+    home: OwnerProcess = field(default_factory=OwnerProcess)
     lock: Any = None
     """The `Lock` or `AsyncLock` while the hold is open, and None otherwise."""
     is_released: bool = False
@@ -126,10 +126,10 @@ class Holds(Generic[B]):
         if not self.is_used:
             message = f"lock {self._name} was never taken: use it in a `with` block, or call `acquire`"
             warnings.warn(message, ResourceWarning, stacklevel=2, source=self)
-        elif any(each.way is not Way.ACQUIRE and each.is_held for each in self._open):
+        elif any(each.way is not AcquireMethod.ACQUIRE and each.is_held for each in self._open):
             log_warning("releasing lock of garbage-collected handle", lock=self._name, remedy="use `with` or `acquire`")
 
-    def begin(self, way: Way, caller: object, frame: FrameType) -> Hold:
+    def begin(self, way: AcquireMethod, caller: object, frame: FrameType) -> Hold:
         """Return a new hold. Raise `LockBusy` if the caller could deadlock on a lock that it already holds.
 
         This includes a second read lock, which could queue behind a writer.
@@ -141,11 +141,11 @@ class Holds(Generic[B]):
             for each in _of_context()
             if each.caller == caller and (lock := each.lock) and lock.seconds_left
             if (holds := each.holds()) and holds.queue == self.queue
-            if not (self._waits_for_own and each.way is Way.ACQUIRE)
+            if not (self._waits_for_own and each.way is AcquireMethod.ACQUIRE)
         ]
         if len(own) >= self._kind.limit:
             message = f"{own[0]}, which is this task or thread: locks are not reentrant"
-            if self._kind.is_semaphore and way is Way.ACQUIRE and not self._waits_for_own:
+            if self._kind.is_semaphore and way is AcquireMethod.ACQUIRE and not self._waits_for_own:
                 message += ". If other threads or tasks release the slots, set `wait_seconds`, which can be `math.inf`"
             raise LockBusy(message)
         return Hold(way, caller, _generators(frame)[0], _wrapper(frame), weakref.ref(self))
@@ -153,7 +153,7 @@ class Holds(Generic[B]):
     def add(self, hold: Hold, block: B, lock: object) -> None:
         """Record that a hold has acquired its lock."""
         if len(self._open) > MAX_LOST:
-            lost = [each for each in self._open.copy() if each.way is Way.ACQUIRE and not each.is_held]
+            lost = [each for each in self._open.copy() if each.way is AcquireMethod.ACQUIRE and not each.is_held]
             for each in lost[:-MAX_LOST]:
                 self.pop(each)
         hold.lock = lock
@@ -173,11 +173,15 @@ class Holds(Generic[B]):
     def to_release(self, caller: object, frame: FrameType) -> list[Hold]:
         """Return the holds that a `release` call from `frame` may release, best match first."""
         if self._follows_failure(frame):
-            return self._choose(caller, frame, Way.ACQUIRE, ())
-        if chosen := self._choose(caller, frame, Way.ACQUIRE, (Way.ACQUIRE,)):
+            return self._choose(caller, frame, AcquireMethod.ACQUIRE, ())
+        if chosen := self._choose(caller, frame, AcquireMethod.ACQUIRE, (AcquireMethod.ACQUIRE,)):
             return chosen
         opened = list(self._open.copy())
-        if len(opened) != 1 or opened[0].way is not Way.ENTER or opened[0].wrapper not in {None, _wrapper(frame)}:
+        if (
+            len(opened) != 1
+            or opened[0].way is not AcquireMethod.ENTER
+            or opened[0].wrapper not in {None, _wrapper(frame)}
+        ):
             return []
         log_warning("releasing a lock that another caller has entered", lock=self._name, remedy="use `acquire`")
         return opened
@@ -185,10 +189,12 @@ class Holds(Generic[B]):
     def to_exit(self, caller: object, frame: FrameType, entered: Hold | None) -> list[Hold]:
         """Return the holds that an `__exit__` without its own open hold may release, best match first."""
         if entered is None:
-            foreign = () if self._follows_failure(frame) else (Way.ENTER, Way.ACQUIRE)
-            return self._choose(caller, frame, Way.ENTER, foreign)
+            foreign = () if self._follows_failure(frame) else (AcquireMethod.ENTER, AcquireMethod.ACQUIRE)
+            return self._choose(caller, frame, AcquireMethod.ENTER, foreign)
         # The block has released its lock, and may have acquired it again.
-        return [each for each in self._choose(caller, frame, Way.ACQUIRE, ()) if each.way is Way.ACQUIRE]
+        return [
+            each for each in self._choose(caller, frame, AcquireMethod.ACQUIRE, ()) if each.way is AcquireMethod.ACQUIRE
+        ]
 
     def not_acquired(self) -> RuntimeError:
         """Return the error for a call that finds no hold to release."""
@@ -196,7 +202,9 @@ class Holds(Generic[B]):
             f"lock {self._name} can't be released: the caller has not acquired it, or it was released already"
         )
 
-    def _choose(self, caller: object, frame: FrameType, fitting: Way, foreign: tuple[Way, ...]) -> list[Hold]:
+    def _choose(
+        self, caller: object, frame: FrameType, fitting: AcquireMethod, foreign: tuple[AcquireMethod, ...]
+    ) -> list[Hold]:
         """Return the caller's holds, plus other holds whose `way` is in `foreign`, best match first."""
         opened, running, wrapper = self._open.copy(), _generators(frame), _wrapper(frame)
         known = dict.fromkeys(each for each in reversed(_of_context()) if each in opened)
@@ -204,7 +212,7 @@ class Holds(Generic[B]):
             each
             for each in known
             # While a block's generator is suspended, its thread runs other callers.
-            if each.caller == caller and (each.way is Way.ACQUIRE or each.generator in running)
+            if each.caller == caller and (each.way is AcquireMethod.ACQUIRE or each.generator in running)
         }
         resumed = {each for each in opened if each.generator is not None and each.generator == running[0]}
         allowed = own | resumed | {each for each in opened if each.way in foreign}

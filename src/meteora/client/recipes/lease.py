@@ -25,7 +25,7 @@ from meteora.client.core.arguments import checked_seconds
 from meteora.client.core.etcd_methods import LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE
 from meteora.client.core.expiry import grant_request
 from meteora.client.core.outcome import CLIENT_CLOSED
-from meteora.client.core.processes import FORKED, Home
+from meteora.client.core.processes import FORKED, OwnerProcess
 from meteora.client.errors import LeaseLost, LockLost, with_unknown
 from meteora.client.recipes.alarms import CHECK_SECONDS, Alarms
 from meteora.client.recipes.blocks import async_block
@@ -81,7 +81,7 @@ class AsyncLease(ABC):
         """Raise `LeaseLost` if the lease is lost. Call this just before acting on an external resource."""
 
 
-_around: Final[ContextVar[tuple["HeldLease", ...]]] = ContextVar("meteora_leases", default=())
+_enclosing_leases: Final[ContextVar[tuple["HeldLease", ...]]] = ContextVar("meteora_leases", default=())
 """The leases whose blocks enclose the current task. Losing any of them cancels the task's writes."""
 
 _held: Final[WeakValueDictionary[int, "HeldLease"]] = WeakValueDictionary()
@@ -93,7 +93,7 @@ _closing: Final[list[AsyncCalls]] = []
 
 def note_cancelled_write(lease: AsyncLease) -> None:
     """Record a cancelled write, so that losing this lease or an enclosing one reports an unknown outcome."""
-    for each in (lease, *_around.get()):
+    for each in (lease, *_enclosing_leases.get()):
         if isinstance(each, HeldLease):
             each.unknown = OutcomeUnknown("a write was cancelled: it may have been applied, or may still be")
 
@@ -116,7 +116,7 @@ class HeldLease(AsyncLease):
         self.is_acquired_by_thread = False
         """Whether the blocking client's `acquire` took the lock. If so, there is no block exit to report a loss."""
         self.calls = calls
-        self._home = Home()
+        self._home = OwnerProcess()
         self._ends_at = 0.0
         self._why_lost = ""
         self._refusal = ""
@@ -127,11 +127,11 @@ class HeldLease(AsyncLease):
         """Event loop time of the latest cancellation."""
         self._task: asyncio.Task[object]
         """The task that entered the block. A different task may exit it."""
-        self._is_given_back = False
+        self._is_revoke_done = False
         self._is_reported = False
         self._has_closed = False
         """Whether the block's own task closed the client."""
-        self._spared_until = -inf
+        self._no_cancel_until = -inf
         """Earliest event loop time at which a loss may cancel the block."""
         self._next_cancellation: asyncio.Handle | None = None
         self._alarms: Alarms
@@ -168,14 +168,14 @@ class HeldLease(AsyncLease):
         """Schedule the block's next cancellation."""
         if self._next_cancellation is not None:
             self._next_cancellation.cancel()
-        if not self._is_open or self._spared_until == inf:
+        if not self._is_open or self._no_cancel_until == inf:
             return
         loop = asyncio.get_running_loop()
         now, seconds_left = loop.time(), self.seconds_left
         if seconds_left > CHECK_SECONDS:
             self._alarms.set(self._reschedule, self._ends_at, self.calls.lease_clock)
         due = self._cancelled_at + REPEAT_SECONDS if self._cancellations else now + seconds_left
-        when = max(due, self._spared_until)
+        when = max(due, self._no_cancel_until)
         self._next_cancellation = loop.call_at(when, self._cancel) if when > now else loop.call_soon(self._cancel)
 
     def _cancel(self) -> None:
@@ -218,15 +218,15 @@ class HeldLease(AsyncLease):
         """Renew the lease while the block runs, then revoke it. If the lease is lost, cancel the block and raise."""
         if self.calls in _closing:
             # The grant was in flight when `close` started, so `close` would not cancel this block.
-            self.calls.pool.finish(self._give_back())
+            self.calls.pool.finish(self._revoke_lease())
             raise NotApplied(CLIENT_CLOSED.reason)
         failure: Exception | None = None
         task = asyncio.current_task()
         assert task is not None
         self._task, _held[id(self)] = task, self
-        self._alarms = self.calls.pool.of_loop(Alarms)
+        self._alarms = self.calls.pool.loop_singleton(Alarms)
         renewing = asyncio.create_task(self._keep())
-        _around.set((*(each for each in _around.get() if each.seconds_left), self))
+        _enclosing_leases.set((*(each for each in _enclosing_leases.get() if each.seconds_left), self))
         try:
             with self._cancelling_if_lost():
                 yield
@@ -258,8 +258,8 @@ class HeldLease(AsyncLease):
     async def _finish(self, renewing: "asyncio.Task[None]", *, waits: bool) -> None:
         """Stop renewing and revoke the lease. If `waits` is true, wait briefly for the response."""
         ending = [renewing] if renewing.cancel() else []
-        if not self._is_given_back:
-            release = self.calls.pool.finish(self._give_back())
+        if not self._is_revoke_done:
+            release = self.calls.pool.finish(self._revoke_lease())
             ending += [release] if waits else []
         if ending:
             await asyncio.wait(ending, timeout=RELEASE_SECONDS)
@@ -292,18 +292,18 @@ class HeldLease(AsyncLease):
         """Whether the caller is on a different event loop from the block."""
         return asyncio._get_running_loop() not in {None, self._task.get_loop()}  # noqa: SLF001  it is exported
 
-    async def end_from_here(self, failure: BaseException | None) -> None:
+    async def exit_from_other_loop(self, failure: BaseException | None) -> None:
         """Exit the block from another event loop, as its own may never run again. Raise if the lease was lost."""
         lost = None if self.seconds_left else self._lost()
         if self.acquired_by is None:
-            self._spared_until = inf
-        self._lose_from_here(_ENDED)
-        if self._home.is_here and not self._is_given_back:
-            await asyncio.wait([self.calls.pool.finish(self._give_back())], timeout=RELEASE_SECONDS)
+            self._no_cancel_until = inf
+        self._lose_threadsafe(_ENDED)
+        if self._home.is_here and not self._is_revoke_done:
+            await asyncio.wait([self.calls.pool.finish(self._revoke_lease())], timeout=RELEASE_SECONDS)
         if lost is not None and (failure is None or isinstance(failure, Exception)):
             raise self._with_unknown(lost, failure) from failure
 
-    def _lose_from_here(self, why: str) -> None:
+    def _lose_threadsafe(self, why: str) -> None:
         """Mark the lease as lost and cancel its block. Unlike `lose`, this is thread-safe."""
         self._why_lost = self._why_lost or why
         if self._home.is_here:
@@ -323,15 +323,15 @@ class HeldLease(AsyncLease):
             return
         self._has_closed = self._task is asyncio.current_task()
         if self._has_closed:
-            self._spared_until = inf
-        self._lose_from_here(_CLOSED)
+            self._no_cancel_until = inf
+        self._lose_threadsafe(_CLOSED)
         if not self.is_running:
-            self.calls.pool.finish(self._give_back())
+            self.calls.pool.finish(self._revoke_lease())
 
     def end_close(self) -> None:
         """Cancel a block that has closed its own client, unless it ends soon."""
         if self._has_closed:
-            self._spared_until = asyncio.get_running_loop().time() + RELEASE_SECONDS
+            self._no_cancel_until = asyncio.get_running_loop().time() + RELEASE_SECONDS
             self._reschedule()
 
     async def _keep(self) -> None:
@@ -344,7 +344,7 @@ class HeldLease(AsyncLease):
             self._why_lost = self._why_lost or _LOOP_ENDED
             self._report()
             if self._task.done():
-                await self._give_back()
+                await self._revoke_lease()
             raise
         self._report()
 
@@ -395,12 +395,12 @@ class HeldLease(AsyncLease):
         elif self.seconds_left:
             self._extend(sent_at, response.TTL)
 
-    async def _give_back(self) -> None:
+    async def _revoke_lease(self) -> None:
         """Revoke the lease. If the request fails, the lease is left to expire."""
         timeout_seconds = min(self.calls.timeout_seconds, self.ttl_seconds)
         with suppress(RequestError):
             await self.calls.write(LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=self.lease_id), timeout_seconds)
-        self._is_given_back = True
+        self._is_revoke_done = True
         _held.pop(id(self), None)
 
 

@@ -107,7 +107,7 @@ class AsyncAcquiredLock(AsyncLock):
         await self._release()
 
 
-class _Applicant:
+class _Acquisition:
     """The state of one lock acquisition in progress."""
 
     def __init__(
@@ -281,7 +281,7 @@ class _Applicant:
         """Return the keys from the response's first read if they block this client. Raise for incompatible keys."""
         entries = [entry_of(pair) for pair in response.responses[0].response_range.kvs]
         for entry in entries:
-            self._kind.ensure_rival(self._name, entry)
+            self._kind.ensure_compatible_key(self._name, entry)
         return [entry.key for entry in entries] if len(entries) == self._kind.limit else []
 
     async def _until_deleted(self, keys: list[str], revision: int) -> None:
@@ -317,16 +317,16 @@ async def locking(
     `is_known` means that the cluster has responded before, so the client retries during an outage. Raise `Stopped` if
     `stop` is set before the lock is acquired.
     """
-    with calls.pool.of_loop(LockNames).use(name), upkeep_of(calls).use():
-        applicant = _Applicant(calls, name, kind, value, wait_seconds)
+    with calls.pool.loop_singleton(LockNames).use(name), upkeep_of(calls).use():
+        applicant = _Acquisition(calls, name, kind, value, wait_seconds)
         applicant.is_known = is_known
         lock: AsyncLock | None = None
         while True:
-            lease = await _unless(stop, applicant.lease(ttl_seconds))
+            lease = await _unless_stopped(stop, applicant.lease(ttl_seconds))
             lease.is_queued = True
             try:
                 async with lease.hold():
-                    lock = await _unless(stop, applicant.lock(lease))
+                    lock = await _unless_stopped(stop, applicant.lock(lease))
                     lease.lock_name, lease.is_queued = name, False
                     async with guarded(calls, lock, lease):
                         yield lock
@@ -337,7 +337,7 @@ async def locking(
                 await applicant.recover(error)
 
 
-async def _unless(stop: Stop | None, work: Coroutine[Any, Any, T]) -> T:
+async def _unless_stopped(stop: Stop | None, work: Coroutine[Any, Any, T]) -> T:
     """Return the result of `work`. Cancel it and raise `Stopped` once `stop` is set."""
     if stop is None:
         return await work

@@ -15,7 +15,7 @@ from meteora.client.aio.calls import AsyncCalls
 from meteora.client.recipes.blocking_lock import AcquiredLock, Lock
 from meteora.client.recipes.blocks import Hint
 from meteora.client.recipes.decorators import in_async_block, in_block
-from meteora.client.recipes.holds import Hold, Holds, Way
+from meteora.client.recipes.holds import AcquireMethod, Hold, Holds
 from meteora.client.recipes.lease import HeldLease
 from meteora.client.recipes.lock import AsyncAcquiredLock, AsyncLock
 from meteora.client.recipes.residents import residents_of
@@ -24,7 +24,7 @@ from meteora.client.recipes.statements import Exit, Statement, beginning, callin
 F = TypeVar("F", bound=Callable[..., Any])
 A = TypeVar("A", bound=Callable[..., Awaitable[Any]])
 
-_WELL: Final = (None, None, None)
+_NO_EXCEPTION: Final = (None, None, None)
 """The `__exit__` arguments for a block that exits normally."""
 
 _acquired: Final[dict[Hold, "LockHandle"]] = {}
@@ -48,8 +48,8 @@ class LockHandle(Hint):
                 _acquired.pop(each, None)
         hold = None
         try:
-            hold = self._holds.begin(Way.ACQUIRE, threading.get_ident(), calling_frame())
-            lock = AcquiredLock(self._enter(hold), partial(self._end_first, [hold], _WELL))
+            hold = self._holds.begin(AcquireMethod.ACQUIRE, threading.get_ident(), calling_frame())
+            lock = AcquiredLock(self._enter(hold), partial(self._end_first, [hold], _NO_EXCEPTION))
             _acquired[hold] = self
         except BaseException as error:
             if hold is not None:
@@ -64,7 +64,7 @@ class LockHandle(Hint):
         Raises `LockLost` if the lock was lost. Raises `RuntimeError` if there is no lock to release, or if the caller's
         `acquire` failed.
         """
-        self._end_first(self._holds.to_release(threading.get_ident(), calling_frame()), _WELL)
+        self._end_first(self._holds.to_release(threading.get_ident(), calling_frame()), _NO_EXCEPTION)
 
     def __call__(self, function: F) -> F:
         """Decorate a function or a generator function, so that its whole body runs under the lock."""
@@ -76,11 +76,11 @@ class LockHandle(Hint):
         statement = beginning(frame, self)
         if statement is None:
             try:
-                return self._enter(self._holds.begin(Way.ENTER, threading.get_ident(), frame))
+                return self._enter(self._holds.begin(AcquireMethod.ENTER, threading.get_ident(), frame))
             except BaseException as error:
                 self._holds.note_failure(error, frame)
                 raise
-        hold = statement.entered = self._holds.begin(Way.STATEMENT, threading.get_ident(), frame)
+        hold = statement.entered = self._holds.begin(AcquireMethod.STATEMENT, threading.get_ident(), frame)
         statement.when_dropped(partial(self._end, hold, None))
         return self._enter(hold)
 
@@ -163,12 +163,12 @@ class AsyncLockHandle(Hint):
         """
         frame = calling_frame()
         try:
-            hold = self._holds.begin(Way.ACQUIRE, _this_task(), frame)
+            hold = self._holds.begin(AcquireMethod.ACQUIRE, _this_task(), frame)
             lock = await self._enter(hold, residents_of(self._calls.pool).start(self._new_block()))
         except BaseException as error:
             self._holds.note_failure(error, frame)
             raise
-        return AsyncAcquiredLock(lock, partial(self._end_first, [hold], _WELL))
+        return AsyncAcquiredLock(lock, partial(self._end_first, [hold], _NO_EXCEPTION))
 
     async def release(self) -> None:
         """Release the caller's most recently acquired lock, or else the oldest one. Any task can call this.
@@ -176,7 +176,7 @@ class AsyncLockHandle(Hint):
         Raises `LockLost` if the lock was lost. Raises `RuntimeError` if there is no lock to release, or if the caller's
         `acquire` failed.
         """
-        await self._end_first(self._holds.to_release(_this_task(), calling_frame()), _WELL)
+        await self._end_first(self._holds.to_release(_this_task(), calling_frame()), _NO_EXCEPTION)
 
     def __call__(self, function: A) -> A:
         """Decorate a coroutine function, so that its whole body runs under the lock."""
@@ -188,17 +188,17 @@ class AsyncLockHandle(Hint):
         statement = beginning(frame, self)
         if statement is None:
             try:
-                return await self._enter(self._holds.begin(Way.ENTER, _this_task(), frame), self._new_block())
+                return await self._enter(self._holds.begin(AcquireMethod.ENTER, _this_task(), frame), self._new_block())
             except BaseException as error:
                 self._holds.note_failure(error, frame)
                 raise
-        hold = statement.entered = self._holds.begin(Way.STATEMENT, _this_task(), frame)
+        hold = statement.entered = self._holds.begin(AcquireMethod.STATEMENT, _this_task(), frame)
         return await self._enter(hold, self._new_block())
 
     async def _enter(self, hold: Hold, block: AbstractAsyncContextManager[AsyncLock]) -> AsyncLock:
         lock = await block.__aenter__()
         assert isinstance(lock.lease, HeldLease)
-        if hold.way is Way.ACQUIRE:
+        if hold.way is AcquireMethod.ACQUIRE:
             lock.lease.acquired_by = self
         self._holds.add(hold, _Entered(block, lock.lease), lock)
         return lock
@@ -225,7 +225,7 @@ class AsyncLockHandle(Hint):
             if entered := self._holds.pop(hold):
                 if entered.lease.is_elsewhere:
                     # asyncio finalizes the abandoned context manager on its original loop, if that loop runs again.
-                    await entered.lease.end_from_here(ending[1])
+                    await entered.lease.exit_from_other_loop(ending[1])
                 else:
                     await entered.block.__aexit__(*ending)
                 return

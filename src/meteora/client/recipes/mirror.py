@@ -42,7 +42,7 @@ from meteora.client.recipes.watch import SILENCE_SECONDS, ChangeStream, read_rev
 from meteora.errors import NotApplied, RequestError
 from meteora.pb.etcd import rpc_pb2
 
-CHANGES_AT_ONCE: Final = 5_000
+CHANGES_PER_CHUNK: Final = 5_000
 """Maximum changes applied per event loop iteration, so that lease renewals are not delayed."""
 
 EVENT_SECONDS: Final = 0.002
@@ -298,7 +298,7 @@ class Follower(AsyncMirror):
         self._listed_at, self._needs_listing, self.cluster_id = listed_at, False, self._calls.routes.cluster_id
         self._changes = changes
         self._changes.on_progress = self._note_progress
-        self._changes.on_etcd_asked = self._begin_confirming
+        self._changes.on_etcd_progress_request = self._begin_confirming
         self._show(state, revision)
         self._note_complete(listed_at)
 
@@ -354,7 +354,7 @@ class Follower(AsyncMirror):
     async def _changed_by(self, state: MirrorState, skipped: set[str], changes: Iterator[Change]) -> MirrorState:
         """Return the state after applying `changes`, yielding to the event loop between chunks."""
         named = (self._named(change, skipped) for change in changes)
-        for number, part in enumerate(iter(lambda: list(islice(named, CHANGES_AT_ONCE)), [])):
+        for number, part in enumerate(iter(lambda: list(islice(named, CHANGES_PER_CHUNK)), [])):
             if number:
                 await asyncio.sleep(0)
             state = state.changed(part)

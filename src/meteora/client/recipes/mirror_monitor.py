@@ -74,8 +74,8 @@ class Monitor:
         self._timer: asyncio.TimerHandle
         self._upkeep = ExitStack()
         self._failed_checks = 0
-        self._rests = 0
-        self._handled_rests = 0
+        self._stalls = 0
+        self._handled_stalls = 0
         """The number of event loop stalls for which the mirror has already tried to catch up."""
         self._catching_up: asyncio.Task[None] | None = None
         self._logged: set[str] = set()
@@ -143,33 +143,33 @@ class Monitor:
     def _note_running(self) -> None:
         now = self._calls.lease_clock()
         if now - self._checked_at > 2 * CHECK_SECONDS:
-            self._rests += 1
+            self._stalls += 1
         self._checked_at = now
 
     async def refresh(self) -> None:
         """Try to catch up if the event loop has stalled. Concurrent callers share one request."""
         self._note_running()
-        rests = self._rests
-        while self._handled_rests < rests and not self._calls.pool.is_closed:
+        rests = self._stalls
+        while self._handled_stalls < rests and not self._calls.pool.is_closed:
             if self._catching_up is None or self._catching_up.done():
                 self._catching_up = self._calls.pool.start(self._try_to_catch_up())
             await asyncio.wait([self._catching_up])
 
     async def _try_to_catch_up(self) -> None:
-        rests, seconds = self._rests, self._calls.timeout_seconds
+        rests, seconds = self._stalls, self._calls.timeout_seconds
         try:
             async with asyncio.timeout(min(seconds, PROBE_SECONDS) if self.is_outage_known else seconds):
                 await self._catch_up()
         except (TimeoutError, RequestError) as error:
             self.note_outage(str(error) or self._obstacle() or "no answer")
         finally:
-            self._handled_rests = rests
+            self._handled_stalls = rests
 
     def refresh_from_outside(self, endpoint: str) -> None:
         """Refresh the mirror if it uses `endpoint`: now if another thread runs its loop, else at its next `await`."""
         if endpoint not in self._calls.target.endpoints:
             return
-        self._rests += 1
+        self._stalls += 1
         self._outage.seen_at = -inf
         with suppress(RuntimeError):
             if asyncio.get_running_loop() is self._loop:

@@ -7,7 +7,7 @@ from operator import attrgetter
 from typing import Final
 
 from meteora.client.aio.calls import AsyncCalls
-from meteora.client.aio.reader import LONG_TIMEOUTS
+from meteora.client.aio.reader import SCAN_TIMEOUT_FACTOR
 from meteora.client.core.etcd_methods import READ_TRANSACTION
 from meteora.client.core.prefixes import Prefix
 from meteora.client.entries import entry_of
@@ -22,7 +22,7 @@ PAGE_KEYS: Final = 500
 MAX_SORTED_KEYS: Final = 100_000
 """Maximum jobs that a node is asked to sort. For a longer queue, the client reads the first jobs in key order."""
 
-REMEMBERED_PART: Final = 10
+CACHED_SHARE_DIVISOR: Final = 10
 """Divisor for the share of a long queue that a client reads: one tenth, in addition to the claimed jobs."""
 
 MAX_READS: Final = 127
@@ -45,7 +45,7 @@ async def list_queue(
         revision, (claims, *pages) = await _read(calls, read_claims, *reads, is_long=by_age)
         is_whole, count = not any(page.more for page in pages), sum(page.count for page in pages)
         if not (is_whole or by_age) and count <= MAX_SORTED_KEYS:
-            limit, by_age = claims.count + max(limit, count // REMEMBERED_PART), True
+            limit, by_age = claims.count + max(limit, count // CACHED_SHARE_DIVISOR), True
             continue
         complete_until = min((page.kvs[-1].create_revision for page in pages if page.more and by_age), default=inf)
         jobs = [pair for page in pages for pair in page.kvs if pair.create_revision <= complete_until]
@@ -81,7 +81,9 @@ async def _read(
     calls: AsyncCalls, *reads: rpc_pb2.RangeRequest, is_long: bool = False
 ) -> tuple[int, list[rpc_pb2.RangeResponse]]:
     request = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=read) for read in reads])
-    response = await calls.ask(READ_TRANSACTION, request, calls.timeout_seconds * (LONG_TIMEOUTS if is_long else 1))
+    response = await calls.ask(
+        READ_TRANSACTION, request, calls.timeout_seconds * (SCAN_TIMEOUT_FACTOR if is_long else 1)
+    )
     return response.header.revision, [each.response_range for each in response.responses]
 
 

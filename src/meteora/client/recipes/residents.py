@@ -124,4 +124,4 @@ class Residents:
 
 def residents_of(pool: AsyncPool) -> Residents:
     """Return the client's `Residents` for the current event loop."""
-    return pool.of_loop(Residents, pool)
+    return pool.loop_singleton(Residents, pool)

@@ -23,7 +23,7 @@ from typing import Any, Final, NamedTuple
 from meteora.client.core.arguments import key_text
 from meteora.client.core.prefixes import Prefix
 from meteora.client.core.threads import Flag
-from meteora.client.recipes.client_loop import Errands, client_loop, log_warning
+from meteora.client.recipes.client_loop import SerialWorkQueue, client_loop, log_warning
 from meteora.clocks import monotonic
 
 Parse = Callable[..., object]
@@ -104,7 +104,7 @@ class Parser:
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._errands = Errands(max_waiting=1)
+        self._parse_queue = SerialWorkQueue(max_waiting=1)
         self._version: _Version | None = None
         self._unclaimed: dict[int, bool] = {}
         """The numbers of versions left for a calling thread to parse: the initial one, or an interrupted one."""
@@ -130,7 +130,7 @@ class Parser:
         elif is_first:
             self._unclaimed[version.number] = True
         else:
-            self._errands.add(partial(copy_context().run, self._parse_change))
+            self._parse_queue.add(partial(copy_context().run, self._parse_change))
 
     def _parse_change(self) -> None:
         """Parse the current state in a worker thread, after a bounded wait for the initial `parse` call."""

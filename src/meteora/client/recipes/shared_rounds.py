@@ -25,7 +25,7 @@ from meteora.errors import RequestError
 from meteora.features import LEVEL_OF_ROUNDS
 from meteora.pb.etcd import round_pb2, rpc_pb2
 
-RIVALRY_SECONDS: Final = 0.1
+CONTENTION_SECONDS: Final = 0.1
 """Seconds to keep using rounds after seeing a competing writer. Without contention, a round wastes a request."""
 
 TICKET_SECONDS: Final = 0.2
@@ -41,7 +41,7 @@ class Rounds:
     def __init__(self, calls: AsyncCalls, prefix: bytes) -> None:
         self._calls = calls
         self._prefix = prefix
-        self.rival_seen_at = -inf
+        self.contention_seen_at = -inf
         """The last time that another process was seen writing the same keys, on `AsyncCalls.clock`."""
         self._paused_until = -inf
 
@@ -53,7 +53,7 @@ class Rounds:
     @property
     def are_wanted(self) -> bool:
         """Whether the next commit should use a round."""
-        return self._calls.clock() < self.rival_seen_at + RIVALRY_SECONDS and self.are_possible
+        return self._calls.clock() < self.contention_seen_at + CONTENTION_SECONDS and self.are_possible
 
     async def enter(self, timeout_seconds: float, *, is_alone: bool) -> round_pb2.EnterReply | None:
         """Wait for the ticket. On error, suspend rounds and return None, so that a plain commit reports the cause."""

@@ -39,18 +39,18 @@ class OutageLog:
     def __init__(self, calls: AsyncCalls, beginning: str, end: str) -> None:
         self._endpoints = ",".join(calls.target.endpoints)
         self._beginning, self._end = beginning, end
-        self._logged_in: tuple[int, int] | None = None
+        self._logged_by: tuple[int, int] | None = None
         """The process that logged the start of the outage, or None."""
 
     def begin(self, cause: object) -> None:
         """Log the start of the outage, unless this process already has."""
-        if self._logged_in != this_process():
-            self._logged_in = this_process()
+        if self._logged_by != this_process():
+            self._logged_by = this_process()
             log_warning(self._beginning, endpoints=self._endpoints, cause=cause)
 
     def end(self) -> None:
         """Log the end of the outage, if this process has logged its beginning."""
-        logged_in, self._logged_in = self._logged_in, None
+        logged_in, self._logged_by = self._logged_by, None
         if logged_in == this_process():
             log_warning(self._end, endpoints=self._endpoints)
 
@@ -105,8 +105,8 @@ class Upkeep:
             except RequestError as error:
                 if not isinstance(error, TRANSIENT):
                     self._due_at = calls.clock() + REFUSED_SECONDS
-                has_stood_still = calls.clock() > deadline + TICK_SECONDS
-                if not (self._mirrors or has_stood_still):
+                was_paused = calls.clock() > deadline + TICK_SECONDS
+                if not (self._mirrors or was_paused):
                     self._log.begin(str(error))  # Pass a string, so that the log record can't keep the client alive.
                 return
         self._log.end()
@@ -114,4 +114,4 @@ class Upkeep:
 
 def upkeep_of(calls: AsyncCalls) -> Upkeep:
     """Return the client's `Upkeep` for the current event loop."""
-    return calls.pool.of_loop(Upkeep, calls)
+    return calls.pool.loop_singleton(Upkeep, calls)

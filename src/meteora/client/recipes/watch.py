@@ -43,7 +43,7 @@ SILENCE_SECONDS: Final = 0.15
 
 _PROGRESS: Final = rpc_pb2.WatchRequest(progress_request=rpc_pb2.WatchProgressRequest())
 
-_OF_ALL: Final = -1
+_PROGRESS_WATCH_ID: Final = -1
 """The watch id in the response to a progress request."""
 
 _Watch = BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
@@ -79,7 +79,7 @@ class ChangeStream(AsyncChanges):
         """Failures since the last response."""
         self.obstacle: str | None = None
         """The reason why the watch is disconnected, or None while a node is serving it."""
-        self._next_question = 0.0
+        self._next_progress_at = 0.0
         """Time of the next progress request, on `AsyncCalls.clock`."""
         self._asked_at: float | None = None
         """Time of the oldest unanswered progress request, on the lease clock."""
@@ -93,7 +93,7 @@ class ChangeStream(AsyncChanges):
         self.trusts_progress = True
         """Whether the node sends a progress notification only after the events that it covers."""
         self._was_denied = False
-        self.on_etcd_asked: Callable[[], None] = lambda: None
+        self.on_etcd_progress_request: Callable[[], None] = lambda: None
         """Called after a progress request is sent to etcd, which may not respond."""
         self.on_progress: Callable[[float | None], None] = lambda _: None
         """Called on progress, with the lease clock time up to which all acknowledged changes have been returned.
@@ -131,7 +131,7 @@ class ChangeStream(AsyncChanges):
                     async with asyncio.timeout(self._wait_seconds):
                         self._buffer.extend(await self.next_batch())
                 except TimeoutError:
-                    if self._calls.clock() >= self._next_question:
+                    if self._calls.clock() >= self._next_progress_at:
                         self._ask_progress()
                     return False
         return True
@@ -140,10 +140,10 @@ class ChangeStream(AsyncChanges):
         """Wait for the next batch of events and return it. A revision is never split across batches."""
         while True:
             stream = self._stream or await self._open()
-            if events := await self._read(stream, max(self._next_question - self._calls.clock(), 0.0)):
+            if events := await self._read(stream, max(self._next_progress_at - self._calls.clock(), 0.0)):
                 return events
             # Rounding may leave the clock just short of the deadline.
-            if events is None or self._calls.clock() >= self._next_question:
+            if events is None or self._calls.clock() >= self._next_progress_at:
                 self._ask_progress()
 
     async def _read(self, stream: _Watch, wait_seconds: float) -> Sequence[kv_pb2.Event] | None:
@@ -186,7 +186,7 @@ class ChangeStream(AsyncChanges):
             self._revision = events[-1].kv.mod_revision
         elif response.created:
             self._is_created, self._was_denied = True, False
-        elif response.watch_id == _OF_ALL:
+        elif response.watch_id == _PROGRESS_WATCH_ID:
             self._note_progress(response.header.revision)
         return events
 
@@ -236,12 +236,12 @@ class ChangeStream(AsyncChanges):
         if self._stream is None or self._stream.is_over:
             return
         now = self._calls.clock()
-        self._next_question = now + PROGRESS_SECONDS
+        self._next_progress_at = now + PROGRESS_SECONDS
         if self._asked_at is None:
             self._asked_at = self._calls.lease_clock()
         self._stream.send(_PROGRESS)
         if self._is_etcd:
-            self.on_etcd_asked()
+            self.on_etcd_progress_request()
 
     async def _open(self) -> _Watch:
         """Open the watch on an available node, retrying indefinitely. Raise `RequestError` on a permanent error."""
@@ -279,7 +279,7 @@ class ChangeStream(AsyncChanges):
                 stream.send(request)
             self._stream, self._asked_at = stream, None
             # After a failure, request progress immediately, so that a mirror can confirm that it is current.
-            self._next_question = self._calls.clock() + (0.0 if self._failures else PROGRESS_SECONDS)
+            self._next_progress_at = self._calls.clock() + (0.0 if self._failures else PROGRESS_SECONDS)
             return stream
 
     async def _ensure_history(self, revision: int) -> None:

@@ -3,17 +3,17 @@
 An advertised address overrides the membership record. The peer may have moved, or joined through an entry that this
 node lacks. If that peer is the leader, this node can only get the entry by responding to it.
 
-At most `MAX_STRANGERS` non-members are tracked, and the oldest is evicted first.
+At most `MAX_NON_MEMBERS` non-members are tracked, and the oldest is evicted first.
 """
 
 from typing import NamedTuple
 
 from meteora.node.cluster.members import Member, Members
 
-FAREWELL_SECONDS = 1.0
+REMOVAL_GRACE_SECONDS = 1.0
 """Seconds to stay connected to a removed member, so that it learns that its removal is committed."""
 
-MAX_STRANGERS = 64
+MAX_NON_MEMBERS = 64
 """Maximum tracked non-members. This exceeds the number of nodes likely to join while this node lags."""
 
 
@@ -37,35 +37,35 @@ class PeerAddresses:
         self._contacts: dict[int, _Contact] = {}
         self.replaced: dict[int, str] = {}
         """Advertised addresses that the membership record has overridden, kept in case the record is wrong."""
-        self._farewells: dict[int, str] = {}
-        self._farewell_ends_at = 0.0
+        self._removed_addresses: dict[int, str] = {}
+        self._grace_ends_at = 0.0
 
     def by_peer(self) -> dict[int, str]:
         """Return all peer addresses by node id."""
         recorded = {peer: each.raft_address for peer, each in self._members.by_id.items() if peer != self._node_id}
         stated = {peer: contact.raft_address for peer, contact in self._contacts.items()}
-        return {**self._farewells, **recorded, **stated}
+        return {**self._removed_addresses, **recorded, **stated}
 
     def stated(self, peer: int, instance_id: int, raft_address: str) -> None:
         """Record the address that a peer advertises."""
         self._contacts[peer] = _Contact(instance_id, raft_address)
-        strangers = [each for each in self._contacts if each not in self._members.by_id]
-        if len(strangers) > MAX_STRANGERS:
-            del self._contacts[strangers[0]]
+        non_members = [each for each in self._contacts if each not in self._members.by_id]
+        if len(non_members) > MAX_NON_MEMBERS:
+            del self._contacts[non_members[0]]
 
     def switch_to(self, members: Members, now: float) -> None:
-        """Switch to a new membership. Addresses of non-members remain for at least `FAREWELL_SECONDS`."""
-        self._farewells = {peer: at for peer, at in self.by_peer().items() if peer not in members.by_id}
-        self._farewell_ends_at = now + FAREWELL_SECONDS
+        """Switch to a new membership. Addresses of non-members remain for at least `REMOVAL_GRACE_SECONDS`."""
+        self._removed_addresses = {peer: at for peer, at in self.by_peer().items() if peer not in members.by_id}
+        self._grace_ends_at = now + REMOVAL_GRACE_SECONDS
         self._forget_old_contacts(members)
         self.replaced = {peer: at for peer, at in self.replaced.items() if peer in members.by_id}
         self._members = members
 
-    def end_farewell(self, now: float) -> bool:
+    def drop_removed_if_due(self, now: float) -> bool:
         """Drop the addresses of removed members after the grace period. Return whether any were dropped."""
-        is_over = bool(self._farewells) and now >= self._farewell_ends_at
+        is_over = bool(self._removed_addresses) and now >= self._grace_ends_at
         if is_over:
-            self._farewells = {}
+            self._removed_addresses = {}
         return is_over
 
     def _forget_old_contacts(self, members: Members) -> None:

@@ -72,7 +72,7 @@ class PendingChanges:
                 del self._pending[index]
                 _fail_as_unknown(result, why)
 
-    def give_up_all(self, why: str) -> None:
+    def fail_all_pending(self, why: str) -> None:
         """Fail all pending changes because the node is stopping."""
         self.expire(float("inf"), why)
 
@@ -104,13 +104,13 @@ class MembershipChanges:
         that has not caught up, `NotApplied` if this node is not the leader or can't propose the change in time, or
         `OutcomeUnknown`.
         """
-        await self.wait_for_others(deadline)
-        self._ensure_know_themselves_in(self._after(change).voters - self._raw.configuration.voters)
+        await self.wait_for_pending_change(deadline)
+        self._ensure_have_admission(self._after(change).voters - self._raw.configuration.voters)
         self._propose(change)
         await self._applied_here(deadline)
         await self._spread_commit(deadline)
 
-    async def wait_for_others(self, deadline: float) -> None:
+    async def wait_for_pending_change(self, deadline: float) -> None:
         """Wait until this leader has no pending membership change.
 
         A caller that then calls `make` without an intervening `await` bases its change on the current membership.
@@ -155,7 +155,7 @@ class MembershipChanges:
             if not member.promote:
                 continue
             is_near = not member.is_absent and peer.match_index + PROMOTION_LAG_ENTRIES >= status.commit_index
-            has_caught_up = is_near and peer.recent_active and self._knows_itself_in(learner)
+            has_caught_up = is_near and peer.recent_active and self._has_admission_entry(learner)
             if has_caught_up or (member.is_uncounted and members.has_most_voters):
                 context = encode_context({learner: member.promoted()})
                 # If the core refuses it, the next tick tries again.
@@ -192,18 +192,18 @@ class MembershipChanges:
         except InvalidConfChange as error:
             raise ChangeRefused(str(error)) from error
 
-    def _ensure_know_themselves_in(self, voters: frozenset[int]) -> None:
+    def _ensure_have_admission(self, voters: frozenset[int]) -> None:
         """Raise `ChangeRefused` if one of the new voters could not vote yet."""
         for each in sorted(voters):
-            if not self._knows_itself_in(each):
+            if not self._has_admission_entry(each):
                 raise ChangeRefused(
                     f"node {each} has not received the entry that admitted it: let it catch up as a learner first"
                 )
 
-    def _knows_itself_in(self, peer: int) -> bool:
+    def _has_admission_entry(self, peer: int) -> bool:
         """Return whether a peer has the entry that admitted it. Without that entry, the peer does not vote.
 
-        See `Raft.is_stranger`. The index of the last membership change serves as an upper bound.
+        See `Raft.is_non_member`. The index of the last membership change serves as an upper bound.
         """
         progress = self._raw.status().peers.get(peer)
         return progress is not None and progress.match_index >= self._membership.changed_at_index
@@ -235,7 +235,7 @@ class MembershipChanges:
         Raises `OutcomeUnknown`.
         """
         # A leader that removed itself waits until a quorum has applied the removal.
-        while not (self._removal.over.done() if self._removal.is_applied else self._has_proposed_nothing()):
+        while not (self._removal.over.done() if self._removal.is_applied else self._try_propose_empty()):
             await self._lifecycle.next_tick()
             has_lost_lead = not self._raw.leads and not self._removal.is_applied
             if self._lifecycle.is_over or has_lost_lead or self._loop.time() >= deadline:
@@ -248,7 +248,7 @@ class MembershipChanges:
         except NotApplied as error:
             raise OutcomeUnknown("another leader took over, which may or may not know of the change") from error
 
-    def _has_proposed_nothing(self) -> bool:
+    def _try_propose_empty(self) -> bool:
         """Propose an empty entry. Return False if the core can't accept it, as during a leadership transfer."""
         if not self._raw.leads:
             return False

@@ -61,16 +61,20 @@ class DivergenceAlarm:
 
         Raises `StateDiverged` if this node is the one that has diverged.
         """
-        self._heard = {each: told for each, told in self._heard.items() if each in configuration.members}
+        self._heard = {
+            each: peer_checksums for each, peer_checksums in self._heard.items() if each in configuration.members
+        }
         self._differing &= self._heard.keys()
         for index, begun_at, checksum in own:
-            told = {each: known[index, begun_at] for each, known in self._heard.items() if (index, begun_at) in known}
-            if any(other != checksum for other in told.values()):
-                self._tell(index, checksum, told)
-                self._judge(index, {**told, self._node_id: checksum}, configuration, leader_id)
+            peer_checksums = {
+                each: known[index, begun_at] for each, known in self._heard.items() if (index, begun_at) in known
+            }
+            if any(other != checksum for other in peer_checksums.values()):
+                self._log_mismatches(index, checksum, peer_checksums)
+                self._raise_if_diverged(index, {**peer_checksums, self._node_id: checksum}, configuration, leader_id)
 
-    def _tell(self, index: int, checksum: int, told: Mapping[int, int]) -> None:
-        for member, other in told.items():
+    def _log_mismatches(self, index: int, checksum: int, peer_checksums: Mapping[int, int]) -> None:
+        for member, other in peer_checksums.items():
             if other != checksum and member not in self._differing:
                 self._differing.add(member)
                 _log.error(
@@ -81,8 +85,10 @@ class DivergenceAlarm:
                     checksum_of_member=f"{other:08x}",
                 )
 
-    def _judge(self, index: int, checksums: Mapping[int, int], configuration: Configuration, leader_id: int) -> None:
-        right = _right_checksum(checksums, configuration, leader_id)
+    def _raise_if_diverged(
+        self, index: int, checksums: Mapping[int, int], configuration: Configuration, leader_id: int
+    ) -> None:
+        right = _authoritative_checksum(checksums, configuration, leader_id)
         if right is not None and right != checksums[self._node_id]:
             raise StateDiverged(
                 f"this node's state has diverged from the cluster at index {index}: its checksum is "
@@ -92,7 +98,7 @@ class DivergenceAlarm:
             )
 
 
-def _right_checksum(checksums: Mapping[int, int], configuration: Configuration, leader_id: int) -> int | None:
+def _authoritative_checksum(checksums: Mapping[int, int], configuration: Configuration, leader_id: int) -> int | None:
     """Return the authoritative checksum at one index, or None if there are too few reports."""
     for checksum in set(checksums.values()):
         if configuration.has_majority([each for each, has in checksums.items() if has == checksum]):

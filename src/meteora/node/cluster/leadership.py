@@ -136,20 +136,20 @@ class Leadership:
         An unresponsive successor is replaced immediately, whereas the core would wait for an election timeout.
         """
         deadline = self._loop.time() + timeout_seconds
-        patience_ticks = self._heartbeat_ticks + 2
+        max_wait_ticks = self._heartbeat_ticks + 2
         while self._raw.leads and self._loop.time() < deadline and not self._lifecycle.is_over:
             successor, transferee, responsive = self.best_successor(), self._raw.transferee, self._raw.responsive
             if successor and (not transferee or (transferee not in responsive and successor in responsive)):
                 self._transfer(successor)
             if not successor:
                 # A new leader considers all peers inactive until they respond to its first heartbeat.
-                patience_ticks -= 1
-                if patience_ticks < 0 or self._raw.configuration.voters == {self._node_id}:
+                max_wait_ticks -= 1
+                if max_wait_ticks < 0 or self._raw.configuration.voters == {self._node_id}:
                     return False
             await self._lifecycle.next_tick()
         return not self._raw.leads
 
-    async def hand_over_to(self, successor: int, deadline: float) -> None:
+    async def transfer_to(self, successor: int, deadline: float) -> None:
         """Transfer leadership to the voter `successor`, and wait until it is the leader.
 
         There is only one attempt, limited to an election timeout, because a transfer blocks writes. Raises `NotApplied`

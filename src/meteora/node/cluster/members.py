@@ -132,15 +132,15 @@ class Members(NamedTuple):
     @property
     def uncounted(self) -> list[int]:
         """The etcd voters that await promotion. An in-place migration serves no clients while any remain."""
-        return [each for each in self._voters_to_come if self.by_id[each].is_uncounted]
+        return [each for each in self._pending_voters if self.by_id[each].is_uncounted]
 
     @property
     def has_most_voters(self) -> bool:
         """Whether the voters outnumber the learners that await promotion."""
-        return len(self.configuration.voters) > len(self._voters_to_come)
+        return len(self.configuration.voters) > len(self._pending_voters)
 
     @property
-    def _voters_to_come(self) -> list[int]:
+    def _pending_voters(self) -> list[int]:
         return [each for each in sorted(self.configuration.learners) if self.by_id[each].promote]
 
     def free_id(self) -> int:

@@ -49,7 +49,7 @@ class Membership:
         """The current membership. Each change replaces the object."""
         self.changed_at_index = max(applied_index, 1)
         """An upper bound on the index of the last membership change."""
-        self._raw.set_stranger(is_stranger=self.is_stranger)
+        self._raw.set_non_member(is_non_member=self.is_non_member)
 
     def start(self, transport: Transport) -> None:
         """Connect to the other members."""
@@ -89,8 +89,8 @@ class Membership:
             # A joining node does not log the old changes that it replays.
             now = configuration_text(members.configuration)
             _log.info("the membership changed", index=index, members=now)
-            self._events.note(f"the membership changed: {in_words(members.configuration)}")
-        self._raw.set_stranger(is_stranger=self.is_stranger)
+            self._events.note(f"the membership changed: {describe_members(members.configuration)}")
+        self._raw.set_non_member(is_non_member=self.is_non_member)
         self._connect()
         # A joining node may replay the removal of an earlier instance or announcement with its id.
         if was_admitted and self._node_id not in members.by_id:
@@ -104,7 +104,7 @@ class Membership:
         return member is not None and member.instance_id == self._instance_id
 
     @property
-    def is_stranger(self) -> bool:
+    def is_non_member(self) -> bool:
         """Whether this node has not yet applied the entry that admits its data directory."""
         was_removed = (self._node_id, self._instance_id) in self.members.removed
         return not was_removed and not self._is_own(self.members.by_id.get(self._node_id))
@@ -155,7 +155,7 @@ class Membership:
 
     def check(self, now: float) -> None:
         """Disconnect from removed members when due, and probe which peers have applied this node's removal."""
-        if self._addresses.end_farewell(now):
+        if self._addresses.drop_removed_if_due(now):
             self._connect()
         if self._removal.is_check_due(now):
             # A member that has applied the removal refuses a new connection.
@@ -163,7 +163,7 @@ class Membership:
             self._connect()
 
 
-def in_words(configuration: Configuration) -> str:
+def describe_members(configuration: Configuration) -> str:
     """Return a human-readable description of the voters and learners."""
     learners = f", {_nodes(configuration.learners)} can't" if configuration.learners else ""
     return f"{_nodes(configuration.all_voters)} can vote{learners}"

@@ -15,8 +15,8 @@ from collections.abc import Callable
 from typing import Final
 
 from meteora.errors import DirectoryDamaged
-from meteora.node.cluster.lost_majority import end_of
 from meteora.node.cluster.membership import Membership
+from meteora.node.cluster.quorum_loss import end_of
 from meteora.node.settings import NodeSettings
 from meteora.raft import Message, RawNode
 from meteora.state.machine import StateMachine

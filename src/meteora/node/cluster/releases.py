@@ -101,7 +101,7 @@ class FeatureLevel:
         return self._own.level
 
     @property
-    def to_come(self) -> int:
+    def upcoming(self) -> int:
         """The level that a joining node must support, including a level that this leader has only proposed."""
         return max(self.current, self._releases.proposed_in(self._raw.term))
 
@@ -126,11 +126,11 @@ class FeatureLevel:
 
     def propose_next(self) -> None:
         """Propose the highest level that all members support, if this node is the leader."""
-        if not self._raw.leads or self._own.level <= self.to_come:
+        if not self._raw.leads or self._own.level <= self.upcoming:
             return
         level = self._releases.common_level(self._membership.members, self._raw.heard)
         # A member that is being admitted was checked against the current level.
-        if level > self.to_come and not self._raw.has_pending_change:
+        if level > self.upcoming and not self._raw.has_pending_change:
             with suppress(ProposalDropped):
                 self._raw.propose([encode_batch([raise_level(level)])])
                 self._releases.note_proposal(self._raw.term, level)

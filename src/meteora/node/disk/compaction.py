@@ -43,15 +43,15 @@ class Compaction:
         """The applied indexes of the last flushes."""
         self._next_flush_bytes = LOG_BYTES_PER_FLUSH
         """`RaftLog.written_bytes` at which a flush is due."""
-        self._is_under_way = False
+        self._is_in_progress = False
 
     def begin(self, unneeded_index: int = 0) -> None:
         """Start the background task unless it is already running.
 
         Followers don't need the entries up to `unneeded_index`.
         """
-        if not self._is_under_way:
-            self._is_under_way = True
+        if not self._is_in_progress:
+            self._is_in_progress = True
             self._lifecycle.own(self._run(unneeded_index))
 
     async def _run(self, unneeded_index: int) -> None:
@@ -65,7 +65,7 @@ class Compaction:
         if index >= self._log.first_index():
             await self._log.compact(index)
         await self._outgoing.drop_unused(asyncio.get_running_loop().time())
-        self._is_under_way = False
+        self._is_in_progress = False
 
     def _cut_index(self, unneeded_index: int) -> int:
         flushed_index = self._database.flushed_index

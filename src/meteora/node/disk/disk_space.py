@@ -88,7 +88,7 @@ class SpaceMonitor:
         self._others: dict[int, tuple[float, DiskUsage]] = {}
         """By member: the time of its last report, and the report."""
         self._due_at = 0.0
-        self._is_disk_silent = False
+        self._has_measurement_failed = False
         """Whether the last attempt to measure free space failed."""
 
     @property
@@ -118,13 +118,13 @@ class SpaceMonitor:
 
     def note_no_report(self, cause: str) -> None:
         """Log a failure to measure free space, once until a measurement succeeds."""
-        if not self._is_disk_silent:
-            self._is_disk_silent = True
+        if not self._has_measurement_failed:
+            self._has_measurement_failed = True
             _log.warning("can't measure free disk space: --min-free-bytes is not enforced", cause=cause)
 
     def _note_report(self) -> None:
-        if self._is_disk_silent:
-            self._is_disk_silent = False
+        if self._has_measurement_failed:
+            self._has_measurement_failed = False
             _log.info("free disk space can be measured again")
 
     @property
@@ -244,17 +244,17 @@ class SpaceUpkeep:
         """The active space alarms. Puts are rejected while there are any."""
         return self._monitor.alarms
 
-    def measure_if_due(self, now: float, tell: Callable[[DiskUsage], None]) -> None:
+    def measure_if_due(self, now: float, send_report: Callable[[DiskUsage], None]) -> None:
         """Start a measurement if one is due, and pass its result to the callback."""
         if self._monitor.is_due(now) and not self._is_measuring:
             self._is_measuring = True
-            self._lifecycle.own(self._measure(tell))
+            self._lifecycle.own(self._measure(send_report))
 
-    async def _measure(self, tell: Callable[[DiskUsage], None]) -> None:
+    async def _measure(self, send_report: Callable[[DiskUsage], None]) -> None:
         self._monitor.measured(self._database.stored_bytes, await self._space_on_disk())
         self._is_measuring = False
         if not self._lifecycle.is_over:
-            tell(self._monitor.own)
+            send_report(self._monitor.own)
 
     async def _space_on_disk(self) -> DiskSpace | None:
         """Measure the disk. Return None if that is disabled or fails: unlike a failed write, it is not fatal."""

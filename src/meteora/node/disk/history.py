@@ -97,8 +97,10 @@ class History:
 
     def _max_bytes(self, size: HistorySize, stored_bytes: int) -> float:
         quota_bytes = self._quota_bytes
-        room_bytes = size.kept_bytes + quota_bytes * FILLED_SHARE - stored_bytes
-        return min(quota_bytes / QUOTA_SHARE, max(room_bytes, quota_bytes * LEAST_SHARE)) if quota_bytes else math.inf
+        available_bytes = size.kept_bytes + quota_bytes * FILLED_SHARE - stored_bytes
+        return (
+            min(quota_bytes / QUOTA_SHARE, max(available_bytes, quota_bytes * LEAST_SHARE)) if quota_bytes else math.inf
+        )
 
     def check_in_shortage(self, now: float, revisions: Revisions) -> int | None:
         """Return the revision to compact up to during a space shortage, if one is due.

@@ -58,7 +58,7 @@ class Reclaiming:
         self._monitor = monitor
         self._state_machine = state_machine
         self._lifecycle = lifecycle
-        self._is_under_way = False
+        self._is_in_progress = False
         self._was_short = False
         self._merged_bytes = 0
         """Bytes of history removed before the last compaction. Unknown at startup, so assumed to be 0."""
@@ -66,7 +66,7 @@ class Reclaiming:
         """Earliest time of the next compaction, with and without a space shortage."""
         self._is_blocked = False
         """Whether the last compaction lacked disk space."""
-        self._merged_deletions = -sum(table.deletions for table in state_machine.database.rocks.tables())
+        self._compacted_deletions = -sum(table.deletions for table in state_machine.database.rocks.tables())
         """The deletion count at the last compaction. It starts negative to account for tombstones found at startup."""
         self._deletions_at = -math.inf
         """Earliest time of the next tombstone compaction."""
@@ -76,22 +76,22 @@ class Reclaiming:
     def check(self, now: float) -> None:
         """Start a RocksDB compaction if one is due."""
         state = self._state_machine
-        if self._is_under_way or state.has_work:
+        if self._is_in_progress or state.has_work:
             return
-        self._merged_deletions = min(self._merged_deletions, state.deletions)
+        self._compacted_deletions = min(self._compacted_deletions, state.deletions)
         if state.deletions != self._seen_deletions:
             self._seen_deletions, self._burst_until = state.deletions, now + BURST_GAP_SECONDS
         if self._is_due(now):
-            self._is_under_way = True
+            self._is_in_progress = True
             self._lifecycle.own(self._run(now))
         elif self._are_deletions_due(now):
-            self._is_under_way = not self._monitor.is_short and not state.is_applying_long
-            if self._is_under_way:
-                self._lifecycle.own(self._merge_deletions(now))
+            self._is_in_progress = not self._monitor.is_short and not state.is_applying_long
+            if self._is_in_progress:
+                self._lifecycle.own(self._compact_tombstones(now))
 
     def _are_deletions_due(self, now: float) -> bool:
         database = self._state_machine.database
-        rocks, deletions = database.rocks, self._state_machine.deletions - self._merged_deletions
+        rocks, deletions = database.rocks, self._state_machine.deletions - self._compacted_deletions
         if deletions < MANY_DELETIONS:
             rocks.lost_seconds = 0.0
             return False
@@ -104,15 +104,15 @@ class Reclaiming:
         allowed_bytes = deletions * BYTES_PER_DELETION + rocks.lost_seconds * BYTES_PER_LOST_SECOND
         return size_bytes <= allowed_bytes or deletions >= MAX_DELETIONS
 
-    async def _merge_deletions(self, began_at: float) -> None:
+    async def _compact_tombstones(self, began_at: float) -> None:
         state = self._state_machine
-        self._merged_deletions = state.deletions
+        self._compacted_deletions = state.deletions
         if not self._lifecycle.is_over:
             await state.database.reclaim(self._monitor.free_bytes, state.history_size.kept_bytes, DELETED)
         state.database.rocks.lost_seconds = 0.0
         took_seconds = asyncio.get_running_loop().time() - began_at
         self._deletions_at = max(self._deletions_at, began_at - SAVED_SECONDS) + took_seconds / DELETIONS_SHARE
-        self._is_under_way = False
+        self._is_in_progress = False
 
     def _is_due(self, now: float) -> bool:
         removed_bytes = self._state_machine.history_size.removed_bytes - self._merged_bytes
@@ -132,17 +132,17 @@ class Reclaiming:
     async def _run(self, began_at: float) -> None:
         if self._lifecycle.is_over or self._state_machine.has_work:
             # Shutdown only aborts work that has already started, and a new sweep must finish first.
-            self._is_under_way = False
+            self._is_in_progress = False
             return
         history, free_bytes = self._state_machine.history_size, self._monitor.free_bytes
         deletions = self._state_machine.deletions
         needed_bytes = await self._state_machine.database.reclaim(free_bytes, history.kept_bytes)
         if not needed_bytes:
-            self._merged_bytes, self._merged_deletions = history.removed_bytes, deletions
+            self._merged_bytes, self._compacted_deletions = history.removed_bytes, deletions
         elif not self._is_blocked:
             _log.warning("RocksDB compaction needs more free disk space", needed=size_text(needed_bytes))
         self._is_blocked = bool(needed_bytes)
         now = asyncio.get_running_loop().time()
         self._urgent_at = now + CHECK_SECONDS
         self._usual_at = now + max((now - began_at) * PAUSE_FACTOR, CHECK_SECONDS)
-        self._is_under_way = False
+        self._is_in_progress = False

@@ -95,7 +95,7 @@ class SnapshotSending:
         return True
 
 
-class SnapshotTaking:
+class SnapshotReceiving:
     """The handler of an incoming snapshot, from the leader's offer until it is installed or discarded."""
 
     def __init__(
@@ -159,11 +159,11 @@ class SnapshotTaking:
     def step(self, message: Message) -> None:
         """Pass a snapshot message to the core."""
         self._raw.step(message)
-        if self._is_of_built(message) and not self._raw.is_restoring:
+        if self._matches_built_state(message) and not self._raw.is_restoring:
             # The core does not need the snapshot, usually because the log has caught up.
             self._lifecycle.own(self._snapshots.discard(self._take_built()))
 
-    def _is_of_built(self, message: Message) -> bool:
+    def _matches_built_state(self, message: Message) -> bool:
         state, snapshot = self._built, message.snapshot
         return state is not None and snapshot is not None and state.index == snapshot.index
 

@@ -162,34 +162,34 @@ class Incoming:
         self._receiver = snapshots.receiver
         self._manifest = manifest
         self._take = take
-        self._told_at = asyncio.get_running_loop().time()
+        self._reported_at = asyncio.get_running_loop().time()
 
     async def begin(self) -> SnapshotPosition:
         """Return the position to start or resume from. Raises `SnapshotUnwanted` if superseded."""
-        async with self._in_its_place():
+        async with self._locked_receiver():
             return SnapshotPosition(*await self._receiver.begin(self._manifest))
 
     async def write(self, chunk: SnapshotChunk) -> SnapshotPosition:
         """Write a chunk and return the next expected position. Raises `SnapshotUnwanted` if superseded."""
-        async with self._in_its_place():
+        async with self._locked_receiver():
             wanted = await self._receiver.write(Chunk(Position(*chunk.position), chunk.data, chunk.checksum))
-        self._tell_progress()
+        self._report_progress()
         return SnapshotPosition(*wanted)
 
     @property
     def is_complete(self) -> bool:
         """Whether all chunks have been received."""
-        return self._has_its_place and self._receiver.is_complete
+        return self._is_current_snapshot and self._receiver.is_complete
 
     @property
-    def _has_its_place(self) -> bool:
+    def _is_current_snapshot(self) -> bool:
         return self._snapshots.current is self
 
     @asynccontextmanager
-    async def _in_its_place(self) -> AsyncIterator[None]:
+    async def _locked_receiver(self) -> AsyncIterator[None]:
         """Lock the shared receiver. Raises `SnapshotUnwanted` if this snapshot has been superseded."""
         async with self._snapshots.turn:
-            if not self._has_its_place:
+            if not self._is_current_snapshot:
                 raise SnapshotUnwanted("another snapshot has superseded this one")
             yield
 
@@ -198,16 +198,16 @@ class Incoming:
         self.is_taken = True
         await self._take(self._receiver.take())
 
-    def _tell_progress(self) -> None:
+    def _report_progress(self) -> None:
         now = asyncio.get_running_loop().time()
-        if now - self._told_at >= PROGRESS_SECONDS:
-            self._told_at = now
+        if now - self._reported_at >= PROGRESS_SECONDS:
+            self._reported_at = now
             received, size = self._receiver.received_bytes, self._manifest.size_bytes
             _log.info("receiving a snapshot", received_mebibytes=received >> 20, of_mebibytes=size >> 20)
 
     def close(self) -> None:
         """End the transfer, and release the receiver unless the snapshot was handed to the node."""
-        if self._has_its_place and not self.is_taken:
+        if self._is_current_snapshot and not self.is_taken:
             self._snapshots.settled()
 
 

@@ -43,10 +43,10 @@ UNDECIDED: Final = -2
 GONE: Final = -1
 """Remaining TTL sentinel: the lease does not exist."""
 
-LEASES_IN_PART: Final = 2_000
+LEASES_PER_BATCH: Final = 2_000
 """Maximum leases checked or taken over per batch, which takes a few milliseconds."""
 
-ENDED_AT_ONCE: Final = 50
+EXPIRED_PER_COMMAND: Final = 50
 """Maximum leases that one command expires. Applying it blocks the event loop for a few milliseconds."""
 
 RECORDED_AT_ONCE: Final = 500
@@ -89,7 +89,7 @@ class Leases:
         self._time = 0.0
         """The lease clock at the last tick."""
         self._leadership = (raw.term, raw.leader_id)
-        self._in_touch_until = 0.0
+        self._last_contact_at = 0.0
         """The lease clock time up to which owners could certainly renew under `_leadership`."""
         self._term = 0
         """The term in which this node took over the leases; 0 if it does not manage them."""
@@ -109,7 +109,7 @@ class Leases:
         """Leases whose expiry is proposed but not applied."""
         self._to_record: dict[int, int] = {}
         """Remaining seconds to record, by lease. 0 clears the record, which restores the full TTL."""
-        self._taken_back: set[int] = set()
+        self._clearing_records: set[int] = set()
         """Leases whose record is being cleared."""
         self._revoked_by: dict[int, int] = {}
         """For each lease that this leader has proposed to revoke, the index by which that is applied."""
@@ -122,12 +122,12 @@ class Leases:
 
     def check(self) -> None:
         """Find the leases that are due. Called at each tick."""
-        self._take_back_silence()
+        self._rewind_to_last_contact()
         last_tick = self._time
         if self._raw.leader_id and not self.are_paused:
             self._time = self._now()
         if self._raw.is_in_touch:
-            self._in_touch_until = self._time if self._raw.leads else last_tick
+            self._last_contact_at = self._time if self._raw.leads else last_tick
         self._ticked_at = self._clock()
         applied = self._state_machine.applied_index
         self._time_log(applied)
@@ -146,26 +146,26 @@ class Leases:
         elif is_late:
             self._is_log_slow = True
 
-    def _take_back_silence(self) -> None:
+    def _rewind_to_last_contact(self) -> None:
         """Rewind the lease clock to the last contact if the leader has changed or is lost."""
         leadership = (self._raw.term, self._raw.leader_id)
         if leadership != self._leadership:
-            self._leadership, self._time = leadership, self._in_touch_until
+            self._leadership, self._time = leadership, self._last_contact_at
 
     def _find_due(self) -> None:
         """Check the next batch of leases, and schedule another pass if more remain."""
         leases, taken_over = self._state_machine.leases, 0
-        for lease in islice(self._to_take_over, LEASES_IN_PART):
+        for lease in islice(self._to_take_over, LEASES_PER_BATCH):
             taken_over += 1
             self._find(lease)
-        over, to_record, has_more = self._times.come_up(
-            leases, self._time, LEASES_IN_PART, is_log_slow=self._is_log_slow
+        over, to_record, has_more = self._times.collect_due(
+            leases, self._time, LEASES_PER_BATCH, is_log_slow=self._is_log_slow
         )
-        self._to_record.update([each for each in to_record if each[0] not in self._taken_back])
+        self._to_record.update([each for each in to_record if each[0] not in self._clearing_records])
         for lease in over:
             self._over[lease] = None
             self._to_record.pop(lease, None)
-        self._has_more = has_more or taken_over == LEASES_IN_PART
+        self._has_more = has_more or taken_over == LEASES_PER_BATCH
         if self._has_more:
             self._lifecycle.wake()
 
@@ -174,7 +174,7 @@ class Leases:
 
     def _leads(self) -> bool:
         """Return whether this node may manage leases, and take them over if it has just become leader."""
-        self._take_back_silence()
+        self._rewind_to_last_contact()
         if self._applied_term != self._state_machine.applied_term:
             self._applied_term = self._state_machine.applied_term
             self._last_term_seconds, self._term_began_at = self._time - self._term_began_at, self._time
@@ -192,7 +192,7 @@ class Leases:
         self._over.clear()
         self._ending.clear()
         self._to_record.clear()
-        self._taken_back.clear()
+        self._clearing_records.clear()
 
     def _recorded_ends(self) -> dict[int, float]:
         """Return the expiry times of the leases whose records this node has applied."""
@@ -210,7 +210,7 @@ class Leases:
         if not (self._to_record or self._over) or not self._leads():
             return
         recorded = dict(islice(self._to_record.items(), RECORDED_AT_ONCE))
-        ending = {} if self._ending else dict.fromkeys(islice(self._over, ENDED_AT_ONCE), 0)
+        ending = {} if self._ending else dict.fromkeys(islice(self._over, EXPIRED_PER_COMMAND), 0)
         payloads = [
             self._decision(kind, times)
             for kind, times in ((CommandKind.RECORD_REMAINING, recorded), (CommandKind.EXPIRE_LEASES, ending))
@@ -253,14 +253,14 @@ class Leases:
             self._times.remove(lease)
             self._over.pop(lease, None)
             self._to_record.pop(lease, None)
-            self._taken_back.discard(lease)
+            self._clearing_records.discard(lease)
             self._ending.discard(lease)
             if self._over and not self._ending:
                 self._lifecycle.wake()
         elif lease not in self._times:
             self._times.begin(lease, times, self._now())
         elif not times.remaining_seconds:
-            self._taken_back.discard(lease)
+            self._clearing_records.discard(lease)
             self._times.take_back(lease)
 
     # Requests
@@ -324,8 +324,8 @@ class Leases:
     def _take_back(self, lease: int) -> None:
         """Queue a command that clears a lease's recorded remaining TTL, unless the lease has expired."""
         is_over = not self._times.remaining_seconds(lease, self._now())
-        if self._times.is_recorded(lease) and lease not in self._taken_back and not is_over:
-            self._taken_back.add(lease)
+        if self._times.is_recorded(lease) and lease not in self._clearing_records and not is_over:
+            self._clearing_records.add(lease)
             self._to_record[lease] = 0
             self._lifecycle.wake()
 

@@ -99,7 +99,9 @@ class LeaseTimes:
         """Return the remaining TTL of a lease, or 0 if it has expired."""
         return max(self._ends[lease] - now, 0.0)
 
-    def come_up(self, leases: Mapping[int, Lease], now: float, max_leases: int, *, is_log_slow: bool = False) -> Due:
+    def collect_due(
+        self, leases: Mapping[int, Lease], now: float, max_leases: int, *, is_log_slow: bool = False
+    ) -> Due:
         """Check up to `max_leases` leases from elapsed slots. `leases` is the complete lease table."""
         over: list[int] = []
         to_record: list[tuple[int, int]] = []

@@ -13,7 +13,7 @@ from meteora.state.proposals import refusal_of
 MAX_FORWARDED_BYTES = 64 << 20
 """Maximum bytes of queued forwarded proposals. The leader drops the excess, and followers resend it."""
 
-TOLD_AGAIN_SECONDS = 60.0
+LOG_REPEAT_SECONDS = 60.0
 """Minimum seconds between warnings about one member's rejected proposals."""
 
 _log = get_logger("node")
@@ -27,7 +27,7 @@ class ForwardedProposals:
         self.waiting: list[bytes] = []
         """Batches of commands, oldest first."""
         self._bytes = 0
-        self._refusals = OnceLog(_log, again_after_seconds=TOLD_AGAIN_SECONDS, clock=clock)
+        self._refusals = OnceLog(_log, again_after_seconds=LOG_REPEAT_SECONDS, clock=clock)
 
     def add(self, message: Message, level: int) -> None:
         """Queue a follower's valid proposals if they fit. `level` is the cluster's feature level."""

@@ -102,7 +102,7 @@ class KeyspaceChanges:
         *,
         uses_reserve: bool = False,
     ) -> Written:
-        self._ensure_taken(request_id, needs_room=reach.has_puts and not (uses_reserve and self._space.has_reserve))
+        self._ensure_accepted(request_id, needs_space=reach.has_puts and not (uses_reserve and self._space.has_reserve))
         if reach.has_counts:
             self._feature_level.ensure(LEVEL_OF_COUNTS)
         return self._begin(_kind_of(reach), encode(transaction), deadline, request_id, transaction, client=client)
@@ -151,9 +151,9 @@ class KeyspaceChanges:
     def _kept(self, kind: CommandKind, value: bytes, deadline: float, request_id: RequestId) -> Awaitable[WriteResult]:
         return self._report(partial(read_result, command=named(kind, request_id, b"", value, None)), deadline)
 
-    def _ensure_taken(self, request_id: RequestId | None, *, needs_room: bool) -> None:
-        if needs_room:
-            self._pending.ensure_room(is_retry=request_id is not None and request_id.retry)
+    def _ensure_accepted(self, request_id: RequestId | None, *, needs_space: bool) -> None:
+        if needs_space:
+            self._pending.ensure_space(is_retry=request_id is not None and request_id.retry)
         self._feature_level.ensure(LEVEL_OF_REVISIONS)
 
     async def compact(self, revision: int, deadline: float, request_id: RequestId | None = None) -> WriteResult:
@@ -171,17 +171,17 @@ class KeyspaceChanges:
         uses_reserve: bool = False,
     ) -> WriteResult:
         """Grant a lease. With `uses_reserve`, a full store accepts the grant while the reserve lasts."""
-        needs_room = not (uses_reserve and self._space.has_reserve)
+        needs_space = not (uses_reserve and self._space.has_reserve)
         value = Grant(lease, ttl_seconds).encode()
         return await self.write(
-            CommandKind.GRANT_LEASE, value, deadline, request_id, needs_room=needs_room, client=client
+            CommandKind.GRANT_LEASE, value, deadline, request_id, needs_space=needs_space, client=client
         )
 
     def begin_grant(self, lease: int, ttl_seconds: int, deadline: float, client: Client = None) -> None:
         """Queue a lease grant ahead of the client's next write. That write fails if the lease is missing."""
         # The write hits the same error, and reports whether an earlier attempt may have been applied.
         with suppress(NoRoom, NotApplied, Overloaded):
-            self._ensure_taken(None, needs_room=True)
+            self._ensure_accepted(None, needs_space=True)
             self._begin(CommandKind.GRANT_LEASE, Grant(lease, ttl_seconds).encode(), deadline, None, client=client)
 
     async def revoke_lease(
@@ -199,7 +199,7 @@ class KeyspaceChanges:
     ) -> WriteResult:
         """Import data from another store. The caller must have validated it with `problem`."""
         kind = CommandKind.COPY_KEYS if isinstance(copied, CopiedKeys) else CommandKind.COPY_REVISIONS
-        return await self.write(kind, copied.encode(), deadline, request_id, needs_room=True, client=client)
+        return await self.write(kind, copied.encode(), deadline, request_id, needs_space=True, client=client)
 
     async def write(
         self,
@@ -208,11 +208,11 @@ class KeyspaceChanges:
         deadline: float,
         request_id: RequestId | None,
         *,
-        needs_room: bool = False,
+        needs_space: bool = False,
         client: Client = None,
     ) -> WriteResult:
         """Apply a command that requires the feature level of revisions, and return its result."""
-        self._ensure_taken(request_id, needs_room=needs_room)
+        self._ensure_accepted(request_id, needs_space=needs_space)
         result = await self._begin(kind, value, deadline, request_id, client=client)
         if result is None and request_id is not None:
             return await self._kept(kind, value, deadline, request_id)

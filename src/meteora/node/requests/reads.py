@@ -129,10 +129,10 @@ class ReadRounds:
             raise Overloaded(f"reads with {self._long_keys_bytes} bytes of long keys are pending: try again later")
         self._long_keys_bytes += size_bytes
 
-        def count_no_more(_: asyncio.Future[bytes | None]) -> None:
+        def release_key_bytes(_: asyncio.Future[bytes | None]) -> None:
             self._long_keys_bytes -= size_bytes
 
-        read.result.add_done_callback(count_no_more)
+        read.result.add_done_callback(release_key_bytes)
 
     @property
     def has_waiting(self) -> bool:
@@ -231,7 +231,7 @@ class ReadRounds:
         self._count -= len(reads) - len(alive)
         return alive
 
-    def give_up_all(self, why: str) -> None:
+    def fail_all_pending(self, why: str) -> None:
         """Fail all reads because the node is stopping."""
         _alive(self._running, float("inf"), why)
         self._expire_queued(float("inf"), why)

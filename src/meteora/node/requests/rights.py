@@ -86,14 +86,14 @@ class Rights:
         try:
             index = await self._reads.add_confirmation(deadline, None)
             # The entries, or their commit, may arrive after the index.
-            while not (read.done() or self._may_judge(lease, index)):
+            while not (read.done() or self._may_authorize(lease, index)):
                 await asyncio.wait([read], timeout=RECHECK_SECONDS)
         finally:
             error = None if read.cancel() else read.exception()
         if error is not None:
             raise error
 
-    def _may_judge(self, lease: int, index: int) -> bool:
+    def _may_authorize(self, lease: int, index: int) -> bool:
         applied = self._state_machine.applied_index
         return self._attachments.are_applied(lease, index, applied) and self._are_applied(index)
 
@@ -121,7 +121,9 @@ class Rights:
             if not entries:
                 return False
             self._searched_index = entries[-1].index
-            self._change_index = max([self._change_index, *[each.index for each in entries if changes_rights(each)]])
+            self._change_index = max(
+                [self._change_index, *[each.index for each in entries if changes_permissions(each)]]
+            )
         return self._change_index <= applied
 
     def check_leadership(self) -> None:
@@ -141,12 +143,12 @@ class Rights:
         self._lifecycle.wake()
 
 
-def changes_rights(entry: Entry) -> bool:
+def changes_permissions(entry: Entry) -> bool:
     """Return whether an entry changes auth data other than tokens. Most entries need no decoding."""
     if entry.kind is not EntryKind.COMMAND or not has_kind(entry.data, CommandKind.CHANGE_USERS):
         return False
     try:
         values = [each.value for each in decode_batch(entry.data) if each.kind is CommandKind.CHANGE_USERS]
-        return not all(Change.decode(each).is_of_tokens_alone for each in values)
+        return not all(Change.decode(each).is_token_only for each in values)
     except Corruption:
         return True  # The entry may never be committed. If it is, applying it reports the error.

@@ -74,7 +74,7 @@ class Scans:
         `read` must call its last argument after each record. Raises `NotApplied` if the state is replaced or the node
         stops.
         """
-        with self._stopping_at_damage():
+        with self._failing_on_corruption():
             result = await self._state_machine.database.read_history(read)
         if result is None:
             raise NotApplied(ABANDONED)
@@ -92,7 +92,7 @@ class Scans:
                 await self._catch_up(deadline)
             if not self._state_machine.applied_index:
                 raise NotApplied("this node has no state yet: try another node")
-            with self._stopping_at_damage():
+            with self._failing_on_corruption():
                 scan = await begin()
                 try:
                     yield scan
@@ -104,7 +104,7 @@ class Scans:
             self.is_busy = False
 
     @contextmanager
-    def _stopping_at_damage(self) -> Iterator[None]:
+    def _failing_on_corruption(self) -> Iterator[None]:
         try:
             yield
         except Corruption as error:

@@ -30,11 +30,11 @@ probe.
 class AppliedState:
     """The applied index and freshness of a node's state at one point in time."""
 
-    __slots__ = ("applied_index", "whole_until")
+    __slots__ = ("applied_index", "current_until")
 
-    def __init__(self, applied_index: int, whole_until: float | None) -> None:
+    def __init__(self, applied_index: int, current_until: float | None) -> None:
         self.applied_index = applied_index
-        self.whole_until = whole_until
+        self.current_until = current_until
         """The state has all writes that were acknowledged before this time. None: not known."""
 
 
@@ -42,7 +42,7 @@ class Staleness:
     """The time up to which a node's state is known to be current, in seconds of `NodeSettings.clock`."""
 
     def __init__(self) -> None:
-        self.whole_until: float | None = None
+        self.current_until: float | None = None
         """The state has all writes that were acknowledged before this time. None: not known."""
         self.is_behind = True
         """Whether the state may lack writes acknowledged more than `BEHIND_SECONDS` ago: after startup, without leader
@@ -53,7 +53,7 @@ class Staleness:
 
     def note_time(self, now: float) -> None:
         """Update `is_behind`. Call this periodically, because a missing response triggers no event."""
-        self.is_behind = self.whole_until is None or now - self.whole_until > BEHIND_SECONDS
+        self.is_behind = self.current_until is None or now - self.current_until > BEHIND_SECONDS
 
     def is_probe_due(self, now: float) -> bool:
         """Return whether it is time for another probe."""
@@ -73,7 +73,7 @@ class Staleness:
     def _end(self, began_at: float, probe: asyncio.Future[bytes | None]) -> None:
         # A probe that failed proves nothing.
         if not probe.cancelled() and probe.exception() is None:
-            self.whole_until = began_at
+            self.current_until = began_at
 
 
 class StaleReads:
@@ -111,7 +111,7 @@ class StaleReads:
 
     def state(self) -> AppliedState:
         """Return the current applied index and freshness. Reads queued later see at least this state."""
-        return AppliedState(self._state_machine.applied_index, self.staleness.whole_until)
+        return AppliedState(self._state_machine.applied_index, self.staleness.current_until)
 
     def age_milliseconds(self, state: AppliedState) -> int | None:
         """Return the maximum age of a value that was just read, or None if unknown.
@@ -119,8 +119,8 @@ class StaleReads:
         `state` must be from before the read. The value reflects all writes acknowledged longer ago than the age, which
         includes the duration of the read.
         """
-        whole_until = state.whole_until
-        return None if whole_until is None else max(math.ceil((self._clock() - whole_until) * 1000), 0)
+        current_until = state.current_until
+        return None if current_until is None else max(math.ceil((self._clock() - current_until) * 1000), 0)
 
     def check(self, *, has_leader: bool) -> None:
         """Update `Staleness.is_behind`, and send a probe if one is due."""

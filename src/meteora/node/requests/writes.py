@@ -22,6 +22,7 @@ from typing import Final
 from meteora.errors import NO_ROOM, NoRoom, NotApplied, OutcomeUnknown, Overloaded, RequestError
 from meteora.fairness import Client, FairQueue, Holdings
 from meteora.state.command import COMMAND_OVERHEAD_BYTES, Command, CommandKind
+from meteora.state.kept_results import REQUEST_ID_REUSED
 from meteora.state.keyspace.store import ALONE
 from meteora.state.keyspace.transaction import Transaction
 from meteora.state.result import Applied, Outcome, WriteResult
@@ -123,7 +124,7 @@ class PendingWrite:
                 # Mark the exception as retrieved, or asyncio would log it if the caller is gone.
                 waiter.exception()
 
-    def forget_gone(self) -> None:
+    def drop_cancelled_retries(self) -> None:
         """Drop the futures of cancelled retries."""
         if self.retries:
             self.retries = [each for each in self.retries if not each.done()]
@@ -195,7 +196,7 @@ class PendingWrites:
             write = self._others[key] = self._queued(command, deadline, client)
             return write.result
         if command.keeps_result and not _is_same(command, known.command):
-            raise OutcomeUnknown("the request id is already used by another write: give each write a new number")
+            raise OutcomeUnknown(REQUEST_ID_REUSED)
         known.deadline = max(known.deadline, deadline)
         if command.retry and not known.command.retry:
             known.mark_retried()
@@ -228,7 +229,7 @@ class PendingWrites:
             return OutcomeUnknown(f"{pending}: the write was not retried, and an earlier attempt may have been applied")
         return Overloaded(f"{pending}: try again later")
 
-    def ensure_room(self, *, is_retry: bool) -> None:
+    def ensure_space(self, *, is_retry: bool) -> None:
         """Raise `NoRoom` during a space alarm, or `OutcomeUnknown` if the write is a retry."""
         if self.refusal:
             raise self.no_room(self.refusal, is_retry=is_retry)
@@ -347,7 +348,7 @@ class PendingWrites:
         self._held_writes.forget()
         self._held_bytes.forget()
         for write in self._others.values():
-            write.forget_gone()
+            write.drop_cancelled_retries()
         self._fail([write for write in self.pending() if write.deadline <= now or not write.is_awaited], why)
 
     def give_up(self, writes: Iterable[PendingWrite], why: str) -> None:
@@ -363,7 +364,7 @@ class PendingWrites:
         if writes:
             self._queue.keep(lambda write: write.is_awaited)
 
-    def give_up_all(self, why: str) -> None:
+    def fail_all_pending(self, why: str) -> None:
         """Fail all writes because the node is stopping."""
         self.expire(float("inf"), why)
 

@@ -48,7 +48,7 @@ from meteora.state.keyspace.events import (
     Page,
     Selection,
     encode_events,
-    long_values_bytes,
+    large_values_bytes,
     read_page,
     read_rest,
     selected,
@@ -365,7 +365,7 @@ class Watches:
         self, selection: Selection, changes: list[Change], left_bytes: int
     ) -> tuple[list[EncodedEvents] | None, int]:
         """Return the encoded events, or None if they exceed `left_bytes`, and the number of bytes encoded."""
-        if long_values_bytes(changes, has_previous=selection.has_previous) > left_bytes:
+        if large_values_bytes(changes, has_previous=selection.has_previous) > left_bytes:
             return None, 0
         encoded: list[EncodedEvents] = []
         size_bytes = ITEM_BYTES

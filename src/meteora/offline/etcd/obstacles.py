@@ -30,7 +30,7 @@ class Obstacles:
                     f"etcd has the alarm CORRUPT for member {alarm.memberID:x}: replace the member whose data differs, "
                     "and run etcdctl alarm disarm"
                 )
-        yield from map(long_key_obstacle, sorted(self._long_keys))
+        yield from map(long_key_blocker, sorted(self._long_keys))
         for name, user in self._snapshot.users():
             if len(name) > MAX_NAME_CHARACTERS and user.password_hash:
                 yield (
@@ -39,7 +39,7 @@ class Obstacles:
                 )
 
 
-def long_key_obstacle(key: bytes) -> str:
+def long_key_blocker(key: bytes) -> str:
     """Return the blocker message for an oversized key."""
     return (
         f"the key that begins with {key[:50]!r} has {len(key)} bytes, and a node accepts at most {MAX_KEY_BYTES}: "

@@ -19,7 +19,7 @@ from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.transaction import prefix_range
 from meteora.state.users import unknown_to_etcd
 from meteora.storage.bulk_writes import SCRATCH, Write, write_all
-from meteora.storage.open_directory import nameless_file
+from meteora.storage.open_directory import anonymous_file
 from meteora.storage.rocks import Rocks
 
 _KIND: Final = b"k"
@@ -45,16 +45,16 @@ class Checked(NamedTuple):
     """Blockers for an in-place migration."""
 
 
-def verify_snapshot(file: BinaryIO, tell: Callable[[int], object]) -> Checked:
+def verify_snapshot(file: BinaryIO, on_progress: Callable[[int], object]) -> Checked:
     """Verify a seekable snapshot, reporting progress in bytes to the callback. Blocks. Raises `BackupDamaged`."""
     bolt = Bolt(file)
-    check_hash(bolt, lambda offset: tell(offset // 2))
+    check_hash(bolt, lambda offset: on_progress(offset // 2))
     snapshot, changes = Snapshot(bolt), 0
     obstacles = Obstacles(snapshot)
     for changes, change in enumerate(snapshot.changes(), start=1):
         obstacles.take(change)
         if not changes % 1_000:
-            tell((bolt.size_bytes + bolt.walked_bytes) // 2)
+            on_progress((bolt.size_bytes + bolt.walked_bytes) // 2)
     users, origin = dict(snapshot.users()), Origin.of(bolt)
     return Checked(
         revision=snapshot.revision,
@@ -100,7 +100,7 @@ def seekable(file: BinaryIO, directory: Path | None) -> Iterator[BinaryIO]:
     if file.seekable():
         yield file
         return
-    with TemporaryFile() if directory is None else nameless_file(directory) as copy:
+    with TemporaryFile() if directory is None else anonymous_file(directory) as copy:
         shutil.copyfileobj(file, copy)
         copy.flush()
         yield copy

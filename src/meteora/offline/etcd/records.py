@@ -20,7 +20,7 @@ from meteora.config import MAX_KEY_BYTES
 from meteora.errors import BackupDamaged
 from meteora.features import LEVEL_OF_BCRYPT
 from meteora.offline.etcd.bolt import Bolt
-from meteora.offline.etcd.obstacles import long_key_obstacle
+from meteora.offline.etcd.obstacles import long_key_blocker
 from meteora.offline.etcd.origin import Origin
 from meteora.offline.etcd.snapshot import Snapshot, check_hash
 from meteora.pb.etcd.kv_pb2 import KeyValue
@@ -60,7 +60,7 @@ _LINKING: Final = (0.55, 0.7)
 _WRITING: Final = (0.7, 1.0)
 """Typical start and end of each step, as fractions of the total time."""
 
-_TOLD_RECORDS: Final = 100
+_PROGRESS_RECORDS: Final = 100
 """Records between progress reports."""
 
 _PLACE: Final = struct.Struct(">QI")
@@ -86,10 +86,10 @@ class Contents:
 class Conversion:
     """The conversion of one snapshot to state records."""
 
-    def __init__(self, bolt: Bolt, tell: Callable[[int], object], *, checks_hash: bool) -> None:
+    def __init__(self, bolt: Bolt, on_progress: Callable[[int], object], *, checks_hash: bool) -> None:
         """Open the snapshot. The callback receives the progress, scaled to the file size. Raises `BackupDamaged`."""
         self._bolt = bolt
-        self._tell = tell
+        self._on_progress = on_progress
         if checks_hash:
             check_hash(bolt, lambda offset: self._report(_HASHING, offset, bolt.size_bytes))
         self._snapshot = Snapshot(bolt)
@@ -115,7 +115,7 @@ class Conversion:
             write_all(database, self._others())
             for count, (key, record) in enumerate(database.scan(b"", END, fills_cache=False)):
                 yield key, self._snapshot.value_at(*_PLACE.unpack(record)) if key[:1] == LARGE else record
-                if not count % _TOLD_RECORDS:
+                if not count % _PROGRESS_RECORDS:
                     self._report(_WRITING, count, self._written)
         remove(scratch)
 
@@ -135,7 +135,7 @@ class Conversion:
                 place = _PLACE.pack(item.offset, len(item.value)) if version.is_apart else b""
                 yield latest_key(pair.key), version.encode(value) + place
             self._changes += 1
-            if not self._changes % _TOLD_RECORDS:
+            if not self._changes % _PROGRESS_RECORDS:
                 self._report(_READING, self._bolt.walked_bytes, self._bolt.size_bytes)
 
     def _links(self, database: Rocks) -> Iterator[Write]:
@@ -143,7 +143,7 @@ class Conversion:
         for record_key, record in database.scan(*latest_range(b"", FROM_KEY), fills_cache=False):
             key, version = record_key[1:], decode_version(record)
             if len(key) > MAX_KEY_BYTES:
-                raise BackupDamaged(f"{long_key_obstacle(key)}, and save a new snapshot")
+                raise BackupDamaged(f"{long_key_blocker(key)}, and save a new snapshot")
             is_orphan = version.lease != 0 and version.lease not in self._leases
             if is_orphan:
                 version = version._replace(lease=0)
@@ -156,7 +156,7 @@ class Conversion:
                 yield attached_key(version.lease, key), b""
             self._written += 1 + version.is_apart + bool(version.lease)
             contents.keys += 1
-            if not contents.keys % _TOLD_RECORDS:
+            if not contents.keys % _PROGRESS_RECORDS:
                 self._report(_LINKING, contents.keys, self._changes)
 
     def _history(self, database: Rocks) -> Iterator[Write]:
@@ -193,4 +193,4 @@ class Conversion:
     def _report(self, step: tuple[float, float], done: int, whole: int) -> None:
         begin, end = step
         share = begin + (end - begin) * min(done / max(whole, 1), 1.0)
-        self._tell(int(share * self._bolt.size_bytes))
+        self._on_progress(int(share * self._bolt.size_bytes))

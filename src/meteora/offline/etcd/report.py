@@ -24,7 +24,7 @@ _log = get_logger("swap")
 
 
 def read_report(
-    database: BinaryIO, snapshots: Path, log_directory: Path, tell: Callable[[int], object]
+    database: BinaryIO, snapshots: Path, log_directory: Path, on_progress: Callable[[int], object]
 ) -> tuple[swap_pb2.Report, Survey]:
     """Read a member's database, snapshot files and log. Blocks. Without a usable log, the report has no ids.
 
@@ -32,7 +32,7 @@ def read_report(
     """
     bolt = Bolt(database)
     snapshot = Snapshot(bolt)
-    survey = Survey(bolt, tell)
+    survey = Survey(bolt, on_progress)
     report = survey.report_at(survey.revision)
     members = stored = EtcdMembers.of_database(bolt, report.applied_index)
     is_unused = False

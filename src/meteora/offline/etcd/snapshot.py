@@ -25,7 +25,7 @@ from meteora.errors import BackupDamaged
 from meteora.offline.etcd.bolt import Bolt, Item, damaged
 from meteora.pb.etcd import auth_pb2, lease_pb2, rpc_pb2
 from meteora.pb.etcd.kv_pb2 import KeyValue
-from meteora.state.backup import DIGEST_BYTES, SEALED_BYTES
+from meteora.state.backup import DIGEST_BYTES, SEAL_ALIGNMENT_BYTES
 from meteora.state.keyspace.lease_commands import MAX_TTL_SECONDS
 from meteora.state.users import FROM_KEY, Access, Permission, Role, User
 
@@ -57,9 +57,9 @@ class KeyChange(NamedTuple):
     item: Item
 
 
-def check_hash(bolt: Bolt, tell: Callable[[int], object]) -> None:
+def check_hash(bolt: Bolt, on_progress: Callable[[int], object]) -> None:
     """Raise `BackupDamaged` unless the file ends with its hash. The callback receives the progress in bytes."""
-    if bolt.size_bytes % SEALED_BYTES != DIGEST_BYTES:
+    if bolt.size_bytes % SEAL_ALIGNMENT_BYTES != DIGEST_BYTES:
         raise BackupDamaged(
             "it does not end with the hash that etcdctl snapshot save adds. If it is the member/snap/db file of a "
             "cleanly stopped etcd, use --skip-hash-check"
@@ -67,7 +67,7 @@ def check_hash(bolt: Bolt, tell: Callable[[int], object]) -> None:
     digest, end = hashlib.sha256(), bolt.size_bytes - DIGEST_BYTES
     for offset in range(0, end, _HASHED_BYTES):
         digest.update(bolt.read(offset, min(_HASHED_BYTES, end - offset)))
-        tell(offset)
+        on_progress(offset)
     if digest.digest() != bolt.read(end, DIGEST_BYTES):
         raise BackupDamaged("its hash does not match: it is corrupt")
 

@@ -18,18 +18,18 @@ from meteora.offline.etcd.obstacles import Obstacles
 from meteora.offline.etcd.snapshot import Snapshot
 from meteora.pb.swap_pb2 import Digests, Report
 
-_TOLD_ITEMS: Final = 1000
+_PROGRESS_ITEMS: Final = 1000
 """Items between progress reports."""
 
 
 class Survey:
     """The scan results for one database. Only the constructor reads the file."""
 
-    def __init__(self, bolt: Bolt, tell: Callable[[int], object]) -> None:
+    def __init__(self, bolt: Bolt, on_progress: Callable[[int], object]) -> None:
         """Scan the database, reporting progress in bytes to the callback. Blocks. Raises `BackupDamaged`."""
         snapshot = Snapshot(bolt)
         self._revisions, self._digests, self._checksums = array("Q", [0]), array("Q", [0]), array("I", [0])
-        self.keys, self.obstacles = self._read_keys(snapshot, lambda: tell(bolt.walked_bytes))
+        self.keys, self.obstacles = self._read_keys(snapshot, lambda: on_progress(bolt.walked_bytes))
         self.revision = snapshot.revision
         self.leases = sum(1 for _ in snapshot.leases())
         self.users, self.roles = dict(snapshot.users()), dict(snapshot.roles())
@@ -44,12 +44,12 @@ class Survey:
         """The checksum of all data, for comparing restored directories on which etcd has never started."""
         self._others = Digests(
             first_revision=snapshot.compacted_revision,
-            rights=self._checksum_of_rights(),
+            rights=self._permissions_checksum(),
             auth_revision=int.from_bytes(auth.get(b"authRevision", b"")[:8]),
             rest=_checksum_of_rest(bolt, int(snapshot.is_auth_enabled())),
         )
 
-    def _read_keys(self, snapshot: Snapshot, tell: Callable[[], object]) -> tuple[int, list[str]]:
+    def _read_keys(self, snapshot: Snapshot, on_progress: Callable[[], object]) -> tuple[int, list[str]]:
         obstacles, digest, checksum = Obstacles(snapshot), 0, 0
         versions: dict[bytes, int] = {}
         for count, change in enumerate(snapshot.changes()):
@@ -63,11 +63,11 @@ class Survey:
             self._revisions.append(int.from_bytes(item.key[:8]))
             self._digests.append(digest)
             self._checksums.append(checksum)
-            if not count % _TOLD_ITEMS:
-                tell()
+            if not count % _PROGRESS_ITEMS:
+                on_progress()
         return len(versions), list(obstacles)
 
-    def _checksum_of_rights(self) -> int:
+    def _permissions_checksum(self) -> int:
         users = [(name, sorted(user.roles)) for name, user in self.users.items()]
         roles = [
             (name, sorted((int(access), key, end) for access, key, end in role.permissions))

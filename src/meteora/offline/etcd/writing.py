@@ -147,7 +147,7 @@ class SnapshotWriter:
     def _put(self, entry: bytes) -> tuple[int, bytes, Value]:
         revision, apart_bytes = _ENTRY.unpack_from(entry)
         pair = entry[_ENTRY.size :]
-        return revision, b"", _WithLongValue(self._view, pair, apart_bytes) if apart_bytes else pair
+        return revision, b"", _WithLargeValue(self._view, pair, apart_bytes) if apart_bytes else pair
 
     def _leases(self) -> Items:
         # Omit the remaining TTL: without lease checkpoints, etcd would renew the lease only for that duration.
@@ -167,7 +167,7 @@ class SnapshotWriter:
             yield b"scheduledCompactRev", compacted
 
 
-class _WithLongValue:
+class _WithLargeValue:
     """An encoded `KeyValue` whose value is still in the database."""
 
     __slots__ = ("_pair", "_value_bytes", "_view")

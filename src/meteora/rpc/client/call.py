@@ -49,7 +49,7 @@ _OF_HTTP: Final = {
 }
 """gRPC codes by HTTP status, for responses without a gRPC status. Other statuses map to UNKNOWN."""
 
-_OF_RESET: Final[dict[int, StatusCode]] = {
+_STATUS_BY_RESET_CODE: Final[dict[int, StatusCode]] = {
     ErrorCode.REFUSED_STREAM: StatusCode.UNAVAILABLE,
     ErrorCode.CANCEL: StatusCode.CANCELLED,
     ErrorCode.ENHANCE_YOUR_CALM: StatusCode.RESOURCE_EXHAUSTED,
@@ -61,7 +61,8 @@ _OF_RESET: Final[dict[int, StatusCode]] = {
 class ClientCall:
     """A unary or streaming call whose messages are bytes.
 
-    The caller either awaits `read`, or registers a callback with `tell` and polls `take`. The caller must always finish
+    The caller either awaits `read`, or registers a callback with `set_listener` and polls `take`. The caller
+    must always finish
     with `cancel`.
     """
 
@@ -97,7 +98,7 @@ class ClientCall:
             self.stream.send(PREFIX.pack(0, len(message)))
             self.stream.send(message, is_end=not has_more)
 
-    def tell(self, on_progress: Callable[[], object]) -> None:
+    def set_listener(self, on_progress: Callable[[], object]) -> None:
         """Register `on_progress` to be called when data arrives and when the stream ends."""
         self.stream.on_received = self.stream.on_ended = on_progress
 
@@ -179,7 +180,7 @@ class ClientCall:
         http_status = dict(self.stream.headers or ()).get(b":status", b"200")
         if ending is not None and http_status == b"200":
             is_reset = isinstance(ending, StreamReset)
-            code = _OF_RESET.get(ending.code, StatusCode.INTERNAL) if is_reset else StatusCode.UNAVAILABLE
+            code = _STATUS_BY_RESET_CODE.get(ending.code, StatusCode.INTERNAL) if is_reset else StatusCode.UNAVAILABLE
             details = str(ending)[:MAX_DETAILS_CHARACTERS]
         else:
             code = _OF_HTTP.get(http_status, StatusCode.UNKNOWN)

@@ -18,7 +18,7 @@ import grpc
 
 from meteora.http2 import Headers, ServerStream, StreamEnded, encode_headers
 from meteora.http2.peers import UNIX
-from meteora.observability.histogram import MEASURED_OF
+from meteora.observability.histogram import SAMPLE_INTERVAL
 from meteora.observability.logs import get_logger
 from meteora.rpc.host.admission import Admission
 from meteora.rpc.host.method import Method
@@ -177,7 +177,7 @@ class ServerCall:
     def _measure(self) -> None:
         method, counts = self.method, self.method.counts
         counts.seen += 1
-        is_due = not counts.measured or counts.seen % MEASURED_OF == 0
+        is_due = not counts.measured or counts.seen % SAMPLE_INTERVAL == 0
         if is_due and not (method.request_streaming or method.response_streaming):
             counts.begin(self.stream)
 

@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from meteora.http2 import ServerStream
-from meteora.observability.histogram import MEASURED_OF
+from meteora.observability.histogram import SAMPLE_INTERVAL
 from meteora.rpc.host.call import START, TRAILERS_OK, failure_of, send_message, send_status, trailers_of
 from meteora.rpc.host.driver import Driver
 from meteora.rpc.host.method import Method
@@ -55,7 +55,7 @@ class FastRoute:
         counts = self.counts
         counts.seen += 1
         counts.received_bytes += len(message)
-        if not counts.measured or counts.seen % MEASURED_OF == 0:
+        if not counts.measured or counts.seen % SAMPLE_INTERVAL == 0:
             counts.begin(stream)
         call = FastCall(self, stream)
         call.start(call.serve(message))

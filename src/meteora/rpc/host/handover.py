@@ -55,22 +55,22 @@ class _Handover:
         if self._ended.done():
             return
         try:
-            self._hand_all(data)
+            self._deliver_all(data)
         except Exception as error:  # noqa: BLE001  raised by `run`
             self._errors.append(error)
             self._ended.set_result(None)
 
-    def _hand_all(self, data: bytes) -> None:
+    def _deliver_all(self, data: bytes) -> None:
         reader = self._reader
         message = whole_message(data, self._max_message_bytes) if reader.is_empty else None
         if message is not None:
-            self._hand(message)
+            self._deliver(message)
             return
         reader.feed(data)
         while (message := reader.next_whole()) is not None:
-            self._hand(message)
+            self._deliver(message)
 
-    def _hand(self, message: bytes) -> None:
+    def _deliver(self, message: bytes) -> None:
         self._counts.received_bytes += len(message)
         self._take(message)
 

@@ -31,7 +31,7 @@ _KEEPALIVE: Final = (
 
 _ATTEMPTS_AT_ANY_PORT: Final = 16
 
-_NOT_HERE: Final = frozenset({errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
+_ADDRESS_UNAVAILABLE: Final = frozenset({errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
 
 _Address = tuple[socket.AddressFamily, tuple[Any, ...]]
 """Family and socket address."""
@@ -98,7 +98,7 @@ def _bound(host: str, port: int, addresses: Sequence[_Address]) -> list[socket.s
             try:
                 listener = _bound_to(family, (name, shared_port, *scope), is_one_of_many=len(addresses) > 1)
             except OSError as error:
-                if error.errno not in _NOT_HERE:
+                if error.errno not in _ADDRESS_UNAVAILABLE:
                     raise _refusal_of(host, port, error, str(name) if len(addresses) > 1 else "") from error
                 missing = error
             else:
@@ -147,6 +147,6 @@ def _refusal(host: str, port: int, reason: str) -> AddressInUse:
     return AddressInUse(f"can't listen on {address_of(host, port)}: {reason}")
 
 
-def _refusal_of(host: str, port: int, error: OSError, one_of_them: str = "") -> AddressInUse:
+def _refusal_of(host: str, port: int, error: OSError, failed_address: str = "") -> AddressInUse:
     reason = _HINTS.get(error.errno or 0, error.strerror or str(error))
-    return _refusal(host, port, f"at {one_of_them}, {reason}" if one_of_them else reason)
+    return _refusal(host, port, f"at {failed_address}, {reason}" if failed_address else reason)

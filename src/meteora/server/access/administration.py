@@ -32,8 +32,8 @@ from meteora.server.access.logins import Logins
 from meteora.server.access.own_turn import OwnTurn
 from meteora.server.access.passwords import BCRYPT_HASH, MAX_PASSWORD_BYTES, Passwords
 from meteora.server.access.refusals import Obstacle, UsersChangeRefused
-from meteora.server.leader_line import LeaderLine
-from meteora.server.requests.call import Asked
+from meteora.server.leader_connection import LeaderConnection
+from meteora.server.requests.call import CallContext
 from meteora.server.requests.gate import digest_of
 from meteora.server.requests.token_renewals import SLACK, renewable
 from meteora.state.users import (
@@ -56,7 +56,7 @@ MAX_PERMISSIONS: Final = 1_000
 """Maximum number of permissions per role."""
 
 MAX_TOKENS: Final = 50_000
-"""Number of stored tokens above which logins evict some; see `_spare_tokens`.
+"""Number of stored tokens above which logins evict some; see `_tokens_to_evict`.
 
 A Go client with a lease and a watch gets three tokens at startup, and two more when it loses its node.
 """
@@ -95,7 +95,7 @@ class Administration:
         *,
         token_ttl_seconds: float,
         has_cert_users: bool = False,
-        line: LeaderLine | None = None,
+        line: LeaderConnection | None = None,
     ) -> None:
         """`line` is the connection for `UsersTurn` requests to the leader. A single node needs none."""
         self._has_cert_users = has_cert_users
@@ -178,11 +178,11 @@ class Administration:
         if now < self._next_sweep_at:
             return {}
         self._next_sweep_at = now + SWEEP_SECONDS
-        return dict.fromkeys(_spare_tokens(users.tokens))
+        return dict.fromkeys(_tokens_to_evict(users.tokens))
 
     # Enabling and disabling
 
-    async def enable(self, call: Asked) -> None:
+    async def enable(self, call: CallContext) -> None:
         """Enable authentication. See `_change` for the errors."""
 
         def change(users: Users) -> Change:
@@ -199,14 +199,14 @@ class Administration:
         await self._change(change, call)
         _log.info("authentication enabled")
 
-    async def disable(self, call: Asked) -> None:
+    async def disable(self, call: CallContext) -> None:
         """Disable authentication and revoke all tokens. See `_change` for the errors."""
         await self._change(lambda users: Change(users.revision, enabled=False), call)
         _log.info("authentication disabled")
 
     # Users
 
-    async def add_user(self, name: str, password: str, call: Asked) -> None:
+    async def add_user(self, name: str, password: str, call: CallContext) -> None:
         """Add a user. An empty password disables password login. See `_change` for the errors."""
         _check_name(name)
         if ":" in name:
@@ -223,7 +223,7 @@ class Administration:
 
         await self._change(change, call)
 
-    async def delete_user(self, name: str, call: Asked) -> None:
+    async def delete_user(self, name: str, call: CallContext) -> None:
         """Remove a user and its tokens. See `_change` for the errors."""
 
         def change(users: Users) -> Change:
@@ -233,20 +233,20 @@ class Administration:
 
         await self._change(change, call)
 
-    async def change_password(self, name: str, password: str, call: Asked) -> None:
+    async def change_password(self, name: str, password: str, call: CallContext) -> None:
         """Change a user's password and revoke its tokens. See `_change` for the errors."""
         if not password:
             raise InvalidRequest("a password can't be empty")
         await self._set_hash(name, await self._hash(password), call)
 
-    async def change_hash(self, name: str, password_hash: str, call: Asked) -> None:
+    async def change_hash(self, name: str, password_hash: str, call: CallContext) -> None:
         """Set a user's password from a bcrypt hash. See `_change` for the errors."""
         if not BCRYPT_HASH.fullmatch(password_hash):
             raise InvalidRequest("a hashed password must be a bcrypt hash")
         self._node.feature_level.ensure(LEVEL_OF_BCRYPT)
         await self._set_hash(name, password_hash, call)
 
-    async def _set_hash(self, name: str, password_hash: str, call: Asked) -> None:
+    async def _set_hash(self, name: str, password_hash: str, call: CallContext) -> None:
         def change(users: Users) -> Change:
             user = _user(users, name)
             return Change(users.revision, users={name: user._replace(password_hash=password_hash)})
@@ -257,7 +257,7 @@ class Administration:
         """Return a hash that every member can check."""
         return await self._passwords.hash(password, may_be_bcrypt=self._node.feature_level.current >= LEVEL_OF_BCRYPT)
 
-    async def grant_role(self, name: str, role: str, call: Asked) -> None:
+    async def grant_role(self, name: str, role: str, call: CallContext) -> None:
         """Grant a role to a user. See `_change` for the errors."""
 
         def change(users: Users) -> Change:
@@ -270,7 +270,7 @@ class Administration:
 
         await self._change(change, call)
 
-    async def revoke_role(self, name: str, role: str, call: Asked) -> None:
+    async def revoke_role(self, name: str, role: str, call: CallContext) -> None:
         """Revoke a role from a user. See `_change` for the errors."""
 
         def change(users: Users) -> Change:
@@ -285,22 +285,22 @@ class Administration:
 
     # Roles
 
-    async def add_role(self, role: str, call: Asked, *, takes_root: bool = False) -> None:
+    async def add_role(self, role: str, call: CallContext, *, allows_root: bool = False) -> None:
         """Add a role without permissions. See `_change` for the errors.
 
-        `takes_root` allows adding the root role, which etcd clients expect to have to do.
+        `allows_root` allows adding the root role, which etcd clients expect to have to do.
         """
         _check_name(role)
 
         def change(users: Users) -> Change:
-            if (role == ROOT and not takes_root) or role in users.roles:
+            if (role == ROOT and not allows_root) or role in users.roles:
                 raise UsersChangeRefused(Obstacle.ROLE_EXISTS, f"role {role!r} already exists")
             _check_count("roles", users.roles)
             return Change(users.revision, roles={role: Role()})
 
         await self._change(change, call)
 
-    async def delete_role(self, role: str, call: Asked) -> None:
+    async def delete_role(self, role: str, call: CallContext) -> None:
         """Remove a role and revoke it from all users. See `_change` for the errors."""
 
         def change(users: Users) -> Change:
@@ -312,7 +312,7 @@ class Administration:
 
         await self._change(change, call)
 
-    async def grant_permission(self, role: str, permission: Permission, call: Asked) -> None:
+    async def grant_permission(self, role: str, permission: Permission, call: CallContext) -> None:
         """Grant a permission to a role, replacing any on the same range. See `_change` for the errors."""
         _check_permission(permission)
 
@@ -324,7 +324,7 @@ class Administration:
 
         await self._change(change, call)
 
-    async def revoke_permission(self, role: str, key: bytes, range_end: bytes, call: Asked) -> None:
+    async def revoke_permission(self, role: str, key: bytes, range_end: bytes, call: CallContext) -> None:
         """Revoke a role's permission on exactly this range. See `_change` for the errors."""
 
         def change(users: Users) -> Change:
@@ -339,7 +339,7 @@ class Administration:
 
         await self._change(change, call)
 
-    async def _change(self, decide: Callable[[Users], Change], call: Asked) -> None:
+    async def _change(self, decide: Callable[[Users], Change], call: CallContext) -> None:
         """Apply the change that `decide` computes from the latest state.
 
         Raises the errors of `decide` (`ChangeRefused`, `InvalidRequest`) and of `Node.write`. Raises `Unauthenticated`
@@ -387,7 +387,7 @@ def _root_is_needed() -> UsersChangeRefused:
     )
 
 
-def _spare_tokens(tokens: Mapping[bytes, Token]) -> list[bytes]:
+def _tokens_to_evict(tokens: Mapping[bytes, Token]) -> list[bytes]:
     """Return the digests of the tokens to remove: long-expired ones, or those that expire first.
 
     Logins are cheap, so a user that holds over half of the tokens loses its own first.
@@ -398,8 +398,8 @@ def _spare_tokens(tokens: Mapping[bytes, Token]) -> list[bytes]:
     if excess <= len(expired):
         return expired[: max(excess, MAX_SWEPT)]
     ((user, held),) = Counter(token.user for token in tokens.values()).most_common(1)
-    is_flood = held >= excess + MAX_TOKENS // 2
-    digests = [digest for digest, token in tokens.items() if not is_flood or token.user == user]
+    has_dominant_user = held >= excess + MAX_TOKENS // 2
+    digests = [digest for digest, token in tokens.items() if not has_dominant_user or token.user == user]
     return heapq.nsmallest(excess, digests, key=lambda digest: tokens[digest].expires_at_ms)
 
 

@@ -21,7 +21,7 @@ from meteora.errors import NotApplied, OutcomeUnknown, RequestError
 from meteora.node.node import Node
 from meteora.node.requests.writes import unanswered
 from meteora.server.access.own_turn import OwnTurn
-from meteora.server.requests.call import Asked
+from meteora.server.requests.call import CallContext
 from meteora.state.users import ROOT, Change, Users
 
 MAX_GROUP_BYTES: Final = 256 << 10
@@ -79,7 +79,7 @@ class _Waiting:
     """A pending change and its caller."""
 
     decide: Decide
-    call: Asked
+    call: CallContext
     outcome: asyncio.Future[RequestError | None]
     is_in_flight: bool = False
 
@@ -93,8 +93,8 @@ class Grouping:
         self._waiting: dict[_Waiting, None] = {}
         self._writer: asyncio.Task[None] | None = None
 
-    async def change(self, decide: Decide, call: Asked) -> None:
-        """Apply a change. Raises the errors of `decide`, `Asked.ensure_allowed` and `Node.change_users`."""
+    async def change(self, decide: Decide, call: CallContext) -> None:
+        """Apply a change. Raises the errors of `decide`, `CallContext.ensure_allowed` and `Node.change_users`."""
         loop = asyncio.get_running_loop()
         waiting = _Waiting(decide, call, loop.create_future())
         self._waiting[waiting] = None

@@ -47,7 +47,7 @@ class Logins:
         self._clock = clock
         self._failed: OrderedDict[tuple[str, str], _Failed] = OrderedDict()
         """Failures by user and address. An empty user or address matches any."""
-        self._welcome: OrderedDict[tuple[str, str], None] = OrderedDict()
+        self._trusted: OrderedDict[tuple[str, str], None] = OrderedDict()
         """The (user, address) pairs that have logged in successfully."""
         self._guesses: OrderedDict[bytes, _Failed] = OrderedDict()
         """Failures by `fingerprint`, the oldest first."""
@@ -75,7 +75,7 @@ class Logins:
 
     def _limited_by(self, user: str, address: str) -> Iterable[tuple[str, str]]:
         pair = (user, address)
-        return (pair,) if pair in self._welcome else (pair, (user, ""), ("", address))
+        return (pair,) if pair in self._trusted else (pair, (user, ""), ("", address))
 
     def note_failure(self, user: str, address: str, guess: bytes = b"") -> None:
         """Count a wrong name or password. `guess` is its `fingerprint`; without one, it counts as new."""
@@ -91,9 +91,9 @@ class Logins:
         """Record a successful login."""
         self.succeeded += 1
         self._failed.pop((user, address), None)
-        self._welcome.pop((user, address), None)
-        self._welcome[user, address] = None
-        _trim(self._welcome)
+        self._trusted.pop((user, address), None)
+        self._trusted[user, address] = None
+        _trim(self._trusted)
 
 
 def _may_try_at(failed: _Failed | None) -> float:

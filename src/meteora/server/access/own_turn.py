@@ -6,7 +6,7 @@ from meteora.errors import ChangeRefused, RequestError
 from meteora.node.node import Node
 from meteora.node.requests.turns import TURN_SECONDS
 from meteora.pb import peer_pb2
-from meteora.server.leader_line import LeaderLine, while_it_leads
+from meteora.server.leader_connection import LeaderConnection, cancel_on_leader_change
 
 WAIT_SECONDS: Final = 1.5 * TURN_SECONDS
 """Seconds that a follower waits for its turn before it proceeds anyway. This outlasts a failed member's turn."""
@@ -15,7 +15,7 @@ WAIT_SECONDS: Final = 1.5 * TURN_SECONDS
 class OwnTurn:
     """Acquires and releases this node's turn. If the leader grants none, the node races with the other members."""
 
-    def __init__(self, node: Node, line: LeaderLine | None) -> None:
+    def __init__(self, node: Node, line: LeaderConnection | None) -> None:
         self._node = node
         self._line = line
         self._is_granted = False
@@ -44,7 +44,7 @@ class OwnTurn:
             return False
         request = peer_pb2.UsersTurnReq(node_id=node.node_id, ends=ends)
         try:
-            await while_it_leads(node, self._line.users_turn(leader, request, WAIT_SECONDS))
+            await cancel_on_leader_change(node, self._line.users_turn(leader, request, WAIT_SECONDS))
         except RequestError as error:
             if isinstance(error, ChangeRefused):
                 self._term_without_turns = term

@@ -61,9 +61,9 @@ class Passwords:
         self._waiting: OrderedDict[asyncio.Future[Any], Callable[[], Awaitable[Any]]] = OrderedDict()
         self._worker: asyncio.Task[None] | None = None
         self._key = os.urandom(32)
-        self._right: set[bytes] = set()
+        self._verified: set[bytes] = set()
         self._forgetting: asyncio.TimerHandle | None = None
-        self._nobodys = ""
+        self._dummy_hash = ""
         """Dummy hash that is verified for a user that is unknown or has no password. Created on first use."""
 
     async def close(self) -> None:
@@ -111,21 +111,21 @@ class Passwords:
 
     async def _check(self, password_hash: str, password: str) -> bool:
         pair = f"{len(password_hash)}:{password_hash}{password}".encode()
-        if hmac.digest(self._key, pair, "sha256") in self._right:
+        if hmac.digest(self._key, pair, "sha256") in self._verified:
             return True
         if not (await self._on_thread(self._verify, password_hash, password) and password_hash):
             return False
-        if not self._right:
+        if not self._verified:
             self._forgetting = asyncio.get_running_loop().call_later(REMEMBERED_SECONDS, self._forget)
-        self._right.add(hmac.digest(self._key, pair, "sha256"))
+        self._verified.add(hmac.digest(self._key, pair, "sha256"))
         return True
 
     def _forget(self) -> None:
-        self._key, self._right = os.urandom(32), set()
+        self._key, self._verified = os.urandom(32), set()
 
     def _verify(self, password_hash: str, password: str) -> bool:
-        self._nobodys = self._nobodys or self._hash("")
-        password_hash = password_hash or self._nobodys
+        self._dummy_hash = self._dummy_hash or self._hash("")
+        password_hash = password_hash or self._dummy_hash
         try:
             if password_hash.startswith(BCRYPT_PREFIX):
                 return bcrypt.checkpw(password.encode()[:BCRYPT_PASSWORD_BYTES], password_hash.encode())

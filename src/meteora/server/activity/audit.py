@@ -99,7 +99,7 @@ class AuditLog:
     def _take_refused(self, record: Record) -> None:
         if self._period is None:
             self._period = self._loop.call_later(REFUSED_SECONDS, self._end_period)
-        if self._refused_characters >= REFUSED_CHARACTERS or not self._file.has_spare_room:
+        if self._refused_characters >= REFUSED_CHARACTERS or not self._file.has_spare_capacity:
             self._omitted += 1
             return
         named, messages = [each for each in record.named() if each.verb != "get"], self._messages(record)

@@ -67,7 +67,7 @@ class Record:
         self.is_audited = rpc.is_audited
         self.awaits_admission = False
         """Whether the caller's admission check is pending. A request that ends in this state had no effect."""
-        self.is_of_peer = False
+        self.is_from_peer = False
         """Whether the request arrived on the Raft port."""
         self.is_forwarded = False
         """Whether another member forwarded the request. That member's record identifies the caller."""

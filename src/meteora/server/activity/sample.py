@@ -28,7 +28,7 @@ class Sample:
 
     def take(self, record: Record) -> None:
         """Count a client request for its client, its host and each prefix that it accesses."""
-        if record.is_of_peer:
+        if record.is_from_peer:
             return
         reads, writes, size_bytes = (0, 1, record.size_bytes) if record.is_audited else (1, 0, record.size_bytes)
         if not size_bytes and isinstance(record.message, Message) and isinstance(record.response, Message):

@@ -27,8 +27,8 @@ from meteora.raft import Change, ChangeKind, ConfChange
 from meteora.server.membership.forwarding import Forwarder
 from meteora.server.membership.proposals import decide_change, make_change
 from meteora.server.membership.records import change_of, ensure_address, ensure_vacant, kind_of, member_of, role_advice
-from meteora.server.membership.replacement import ensure_replaceable, former_self
-from meteora.server.requests.call import Asked
+from meteora.server.membership.replacement import ensure_replaceable, previous_instance
+from meteora.server.requests.call import CallContext
 
 _log = get_logger("cluster")
 
@@ -36,13 +36,13 @@ _log = get_logger("cluster")
 class Admission:
     """The handler of join requests."""
 
-    def __init__(self, node: Node, cluster_id: int, forwarder: Forwarder, *, has_proven_peers: bool) -> None:
+    def __init__(self, node: Node, cluster_id: int, forwarder: Forwarder, *, has_authenticated_peers: bool) -> None:
         self._node = node
         self._cluster_id = cluster_id
         self._forwarder = forwarder
-        self._has_proven_peers = has_proven_peers
+        self._has_proven_peers = has_authenticated_peers
 
-    async def join(self, request: peer_pb2.JoinReq, asked: Asked) -> peer_pb2.JoinReply:
+    async def join(self, request: peer_pb2.JoinReq, call: CallContext) -> peer_pb2.JoinReply:
         """Add or readmit the requesting node.
 
         Raises `InvalidRequest`, `ChangeRefused` if the id belongs to another node or this directory was removed,
@@ -55,28 +55,28 @@ class Admission:
             )
         ensure_address(request.address)
         _ensure_name_and_urls(request)
-        remaining = await self._forwarder.wait_for_leader(asked.deadline)
+        remaining = await self._forwarder.wait_for_leader(call.deadline)
         if not self._node.leads:
-            return await self._forwarder.join(request, remaining, asked)
+            return await self._forwarder.join(request, remaining, call)
         if request.replaces:
             removal = await decide_change(
-                self._node, lambda: self._removal_of_former_self(request), asked, is_forced=False
+                self._node, lambda: self._previous_instance_removal(request), call, is_forced=False
             )
             if removal is not None:
-                is_replica = self._node.members.is_replica(former_self(self._node, request))
+                is_replica = self._node.members.is_replica(previous_instance(self._node, request))
                 if request.is_trial:
                     return peer_pb2.JoinReply(cluster_id=self._cluster_id, replaces_replica=is_replica)
-                await self._node.membership_changes.make(removal, asked.deadline)
+                await self._node.membership_changes.make(removal, call.deadline)
                 _log.warning("removed a member that has lost its data", address=request.address.raft_address)
                 request.learner = is_replica
-        return peer_pb2.JoinReply(cluster_id=self._cluster_id, node_id=await self._admit(request, asked))
+        return peer_pb2.JoinReply(cluster_id=self._cluster_id, node_id=await self._admit(request, call))
 
-    def _removal_of_former_self(self, request: peer_pb2.JoinReq) -> ConfChange | None:
+    def _previous_instance_removal(self, request: peer_pb2.JoinReq) -> ConfChange | None:
         """Return the change that removes the node's previous instance, or None if there is none.
 
         Raises if the node could not join after the removal, or if `ensure_replaceable` fails.
         """
-        former, address = former_self(self._node, request), request.address.raft_address
+        former, address = previous_instance(self._node, request), request.address.raft_address
         if not former:
             return None
         self._ensure_new_enough(Release(request.level, request.version))
@@ -91,7 +91,7 @@ class Admission:
         ensure_replaceable(self._node, former)
         return ConfChange((Change(ChangeKind.REMOVE, former),))
 
-    async def _admit(self, request: peer_pb2.JoinReq, asked: Asked) -> int:
+    async def _admit(self, request: peer_pb2.JoinReq, call: CallContext) -> int:
         node_id, is_new = 0, False
 
         def admission() -> ConfChange | None:
@@ -104,9 +104,9 @@ class Admission:
             if is_new and (known is None or known.raft_address != newcomer.raft_address):
                 ensure_vacant(self._node, newcomer.raft_address, is_swapping=request.is_swapping)
             if known is None:
-                is_wished = request.needs_announcement
-                self._ensure_needs_no_announcement(node_id, newcomer.raft_address, is_wished=is_wished)
-                self._ensure_no_silent_namesake(newcomer.name)
+                is_requested = request.needs_announcement
+                self._ensure_needs_no_announcement(node_id, newcomer.raft_address, is_requested=is_requested)
+                self._ensure_name_not_inactive(newcomer.name)
             elif self._node.has_other_process(node_id, newcomer.instance_id, request.run_id):
                 raise NotApplied(f"another process runs as node {node_id}: stop one of the two")
             else:
@@ -116,7 +116,7 @@ class Admission:
                 member = known._replace(instance_id=newcomer.instance_id, promote=promote).restated(newcomer)
             return None if member == known else change_of(kind_of(self._node, node_id), node_id, member)
 
-        if await make_change(self._node, admission, asked):
+        if await make_change(self._node, admission, call):
             address = request.address.raft_address
             _log.info("a node joined" if is_new else "a member moved", node=node_id, address=address)
         return node_id
@@ -135,13 +135,13 @@ class Admission:
 
     def _ensure_new_enough(self, release: Release) -> None:
         """Raise `ChangeRefused` if a release does not support the cluster's feature level."""
-        level = self._node.feature_level.to_come
+        level = self._node.feature_level.upcoming
         if release.level < level:
             raise ChangeRefused(
                 f"this cluster has feature level {level}, and this node runs {release}: start it with {since(level)}"
             )
 
-    def _ensure_no_silent_namesake(self, name: str) -> None:
+    def _ensure_name_not_inactive(self, name: str) -> None:
         """Raise `NotApplied` if an inactive member has this name.
 
         The new node may be that member after data loss, and both would count toward the quorum size.
@@ -153,9 +153,9 @@ class Admission:
                     f"is permanently lost, remove that member first: meteora leave -i {node_id}"
                 )
 
-    def _ensure_needs_no_announcement(self, node_id: int, raft_address: str, *, is_wished: bool) -> None:
+    def _ensure_needs_no_announcement(self, node_id: int, raft_address: str, *, is_requested: bool) -> None:
         """Raise `ChangeRefused` if the node must be added first: at its own request, or to prove its identity."""
-        if is_wished:
+        if is_requested:
             raise ChangeRefused(
                 f"no member was added at {raft_address}: add this node with etcdctl member add, using that address in "
                 "--peer-urls, and start it again"

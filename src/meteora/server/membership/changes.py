@@ -22,9 +22,9 @@ from meteora.raft import Change, ChangeKind, ConfChange
 from meteora.server.membership.forwarding import POLL_SECONDS, Forwarder
 from meteora.server.membership.proposals import decide_change, make_change
 from meteora.server.membership.records import change_of, ensure_address, ensure_vacant, kind_of
-from meteora.server.requests.call import Asked, OwnCall
+from meteora.server.requests.call import CallContext, OwnCall
 
-HAND_OVER_SECONDS = 2.0
+LEADER_TRANSFER_SECONDS = 2.0
 """Seconds after which a leadership transfer counts as failed."""
 
 _NEEDS_ADDRESS = "to add a node, context must be its serialized meteora.common.NodeAddress"
@@ -37,7 +37,7 @@ class Changes:
         self._node = node
         self._forwarder = forwarder
 
-    async def change(self, request: raft_pb2.ConfChange, asked: Asked) -> common_pb2.State:
+    async def change(self, request: raft_pb2.ConfChange, call: CallContext) -> common_pb2.State:
         """Apply a requested membership change. Return OK, or NOT_FOUND when removing or moving a non-member.
 
         Raises `InvalidRequest`, `ChangeRefused` if the cluster's state forbids the change, `Unauthenticated`,
@@ -49,35 +49,35 @@ class Changes:
             raise InvalidRequest(f"change_type {request.change_type} is unknown to this release")
         if request.change_type != raft_pb2.RemoveNode:
             ensure_address(_address_in(request.context))
-        return await self._make(request, asked)
+        return await self._make(request, call)
 
-    async def _make(self, request: raft_pb2.ConfChange, asked: Asked) -> common_pb2.State:
-        remaining = await self._forwarder.wait_for_leader(asked.deadline)
+    async def _make(self, request: raft_pb2.ConfChange, call: CallContext) -> common_pb2.State:
+        remaining = await self._forwarder.wait_for_leader(call.deadline)
         if not self._node.leads:
-            return await self._forwarder.change(request, remaining, asked)
+            return await self._forwarder.change(request, remaining, call)
         is_removal = request.change_type == raft_pb2.RemoveNode
         if is_removal and request.node_id == self._node.node_id:
-            return await self._remove_by_successor(request, asked)
+            return await self._remove_by_successor(request, call)
         decide = self._removal if is_removal else self._move if request.is_move else self._addition
-        is_made = await make_change(self._node, lambda: decide(request), asked, is_forced=request.force)
+        is_made = await make_change(self._node, lambda: decide(request), call, is_forced=request.force)
         return common_pb2.OK if is_made else common_pb2.NOT_FOUND
 
-    async def _remove_by_successor(self, request: raft_pb2.ConfChange, asked: Asked) -> common_pb2.State:
+    async def _remove_by_successor(self, request: raft_pb2.ConfChange, call: CallContext) -> common_pb2.State:
         """Remove this leader: validate the removal, transfer leadership, and forward it to the new leader.
 
         Forwarding a second time cannot loop, because the first hop did reach the leader at that time.
         """
-        removal = await decide_change(self._node, lambda: self._removal(request), asked, is_forced=request.force)
+        removal = await decide_change(self._node, lambda: self._removal(request), call, is_forced=request.force)
         if removal is None:
             return common_pb2.NOT_FOUND
         request = self._own_removal(force=request.force)
-        await self._hand_over(asked.deadline)
+        await self._hand_over(call.deadline)
         if self._node.leads:
             raise NotApplied(
                 f"node {self._node.node_id} is the leader, and no other member could take over; nothing was changed"
             )
-        remaining = await self._forwarder.wait_for_leader(asked.deadline)
-        return await self._forwarder.change(request, remaining, asked, was_leader=True)
+        remaining = await self._forwarder.wait_for_leader(call.deadline)
+        return await self._forwarder.change(request, remaining, call, was_leader=True)
 
     def _addition(self, request: raft_pb2.ConfChange) -> ConfChange:
         known = self._node.members.by_id.get(request.node_id)
@@ -153,7 +153,9 @@ class Changes:
 
     async def _hand_over(self, deadline: float) -> None:
         if self._node.leads and len(self._node.members.configuration.voters) > 1:
-            await self._node.leadership.hand_over(min(HAND_OVER_SECONDS, deadline - asyncio.get_running_loop().time()))
+            await self._node.leadership.hand_over(
+                min(LEADER_TRANSFER_SECONDS, deadline - asyncio.get_running_loop().time())
+            )
 
 
 def _address_in(context: bytes) -> common_pb2.NodeAddress:

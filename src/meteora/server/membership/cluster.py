@@ -22,15 +22,15 @@ class Cluster:
         dialler: Dialler,
         authorization: Callable[[], str] = lambda: "",
         *,
-        has_proven_peers: bool = False,
+        has_authenticated_peers: bool = False,
         origin: swap_pb2.Report | None = None,
         bootstrap: peer_pb2.Bootstrap | None = None,
     ) -> None:
         """Create the handlers.
 
-        `authorization` returns this node's member credentials. `has_proven_peers` means that mutual TLS authenticates
-        joining nodes. `origin` describes the etcd data that the cluster was migrated from, and `bootstrap` the new
-        nodes that it expects.
+        `authorization` returns this node's member credentials. `has_authenticated_peers` means that mutual TLS
+        authenticates joining nodes. `origin` describes the etcd data that the cluster was migrated from, and
+        `bootstrap` the new nodes that it expects.
         """
         self._origin = origin
         self._bootstrap = bootstrap
@@ -38,7 +38,7 @@ class Cluster:
         self.cluster_id = cluster_id
         forwarder = Forwarder(node, dialler, authorization)
         changes = Changes(node, forwarder)
-        self.join = Admission(node, cluster_id, forwarder, has_proven_peers=has_proven_peers).join
+        self.join = Admission(node, cluster_id, forwarder, has_authenticated_peers=has_authenticated_peers).join
         self.change = changes.change
         self.leave = changes.leave
         self.transfer = LeadershipTransfer(node, forwarder).transfer

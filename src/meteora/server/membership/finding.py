@@ -35,7 +35,7 @@ MAX_PAUSE_SECONDS: Final = 5.0
 ANSWER_SECONDS: Final = 2.0
 """Timeout of one probe in seconds. The peer responds without contacting other nodes."""
 
-MAX_PLACES: Final = 64
+MAX_PROBED_ADDRESSES: Final = 64
 """Maximum addresses probed at once: more than a cluster has members."""
 
 Ask = Callable[[str, peer_pb2.MeetReq], Awaitable[peer_pb2.MeetReply | None]]
@@ -61,7 +61,7 @@ class PeerSearch:
         self._given = given
         self._disconnected = disconnected
         self._ask = ask
-        self._foreigners = OnceLog(_log)
+        self._foreign_cluster_log = OnceLog(_log)
 
     async def run(self) -> None:
         """Search while a peer is missing or this node is a sole member with configured peers, until cancelled."""
@@ -88,7 +88,7 @@ class PeerSearch:
         places = self._places()
         answers = await self._ask_at(places)
         used = dict.fromkeys(address for reply in answers.values() for address in reply.raft_addresses)
-        await self._ask_at([address for address in used if address not in places][:MAX_PLACES])
+        await self._ask_at([address for address in used if address not in places][:MAX_PROBED_ADDRESSES])
 
     async def _ask_at(self, places: Sequence[str]) -> dict[str, peer_pb2.MeetReply]:
         """Probe the addresses, process the responses from this cluster's members, and return them by address."""
@@ -97,7 +97,7 @@ class PeerSearch:
         answers = {
             place: reply
             for place, reply in zip(places, replies, strict=True)
-            if reply is not None and self._is_of_cluster(place, reply)
+            if reply is not None and self._is_same_cluster(place, reply)
         }
         for place, reply in answers.items():
             self._node.inbox.reminded(reply.node_id, decode_promises(reply.promises))
@@ -115,11 +115,11 @@ class PeerSearch:
         recorded = [member.raft_address for member in self._node.members.by_id.values() if member.raft_address]
         former = [member.moved_from for member in self._node.members.by_id.values() if member.moved_from]
         stated = self._node.replaced_addresses.values()
-        return tuple(dict.fromkeys((*recorded, *former, *stated, *self._given)))[:MAX_PLACES]
+        return tuple(dict.fromkeys((*recorded, *former, *stated, *self._given)))[:MAX_PROBED_ADDRESSES]
 
-    def _is_of_cluster(self, place: str, reply: peer_pb2.MeetReply) -> bool:
+    def _is_same_cluster(self, place: str, reply: peer_pb2.MeetReply) -> bool:
         if reply.cluster_id not in (0, self._cluster_id):
-            self._foreigners.warning(
+            self._foreign_cluster_log.warning(
                 "this node has its own cluster: to join another one, give it an empty data directory; but if it was "
                 "recovered or restored, keep its data, and stop the old member"
                 if self._is_alone()
@@ -140,7 +140,7 @@ class PeerSearch:
                 self._node.note_address(peer, reply.instance_id, place)
 
 
-def asking_by(dialler: Dialler) -> Ask:
+def meet_client(dialler: Dialler) -> Ask:
     """Return a function that sends the `Meet` RPC through `dialler`."""
 
     async def ask(address: str, request: peer_pb2.MeetReq) -> peer_pb2.MeetReply | None:

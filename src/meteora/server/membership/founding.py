@@ -30,7 +30,7 @@ from meteora.config import NodeConfig
 from meteora.observability.logs import get_logger
 from meteora.pb import peer_pb2
 from meteora.pb.peer_pb2_grpc import PeerServiceServicer, PeerServiceStub
-from meteora.server.membership.joining import PAUSE_SECONDS, Troubles, cause_of
+from meteora.server.membership.joining import PAUSE_SECONDS, JoinFailureLog, cause_of
 from meteora.transport.dialler import Dialler
 from meteora.web import WebApplication
 
@@ -122,22 +122,22 @@ async def meet(
     """
     asked = tuple(dict.fromkeys((*initial_cluster, *(former.peers if former else ()))))
     others = [address for address in asked if address != own_address]
-    troubles = {address: Troubles(_log, address) for address in asked}
-    all_of_them = Troubles(_log, ",".join(others))
+    troubles = {address: JoinFailureLog(_log, address) for address in asked}
+    bootstrap_log = JoinFailureLog(_log, ",".join(others))
     request = peer_pb2.MeetReq(initial_cluster=initial_cluster)
     _log.info("probing peers for an existing cluster", peers=",".join(others), own_address=own_address)
     while True:
-        answers = await asyncio.gather(*(_ask(dialler, each, request, troubles[each].tell) for each in asked))
+        answers = await asyncio.gather(*(_ask(dialler, each, request, troubles[each].log_failure) for each in asked))
         replies = {address: reply for address, reply in zip(asked, answers, strict=True) if reply is not None}
         clusters = {address: reply.cluster_id for address, reply in replies.items() if reply.cluster_id}
         # A former peer's address may now belong to another cluster.
-        if members := [each for each in clusters if each in initial_cluster or _is_of(former, clusters[each])]:
+        if members := [each for each in clusters if each in initial_cluster or _belongs_to(former, clusters[each])]:
             return {address: replies[address] for address in members}
         instances = {address: reply.instance_id for address, reply in replies.items()}
-        obstacle = _why_not_found(initial_cluster, own_address, instance_id, instances, former)
+        obstacle = _bootstrap_blocker(initial_cluster, own_address, instance_id, instances, former)
         if obstacle is None:
             return {}
-        all_of_them.tell(obstacle)
+        bootstrap_log.log_failure(obstacle)
         await asyncio.sleep(PAUSE_SECONDS)
 
 
@@ -168,11 +168,11 @@ def why_unexpected(config: NodeConfig, member: peer_pb2.MeetReply) -> str | None
     return None
 
 
-def _is_of(former: Former | None, cluster_id: int) -> bool:
+def _belongs_to(former: Former | None, cluster_id: int) -> bool:
     return former is not None and former.cluster_id == cluster_id
 
 
-def _why_not_found(
+def _bootstrap_blocker(
     initial_cluster: Sequence[str],
     own_address: str,
     instance_id: int,
@@ -204,7 +204,7 @@ def _why_not_found(
 
 
 async def _ask(
-    dialler: Dialler, address: str, request: peer_pb2.MeetReq, tell: Callable[[str], object]
+    dialler: Dialler, address: str, request: peer_pb2.MeetReq, log_failure: Callable[[str], object]
 ) -> peer_pb2.MeetReply | None:
     """Return the `Meet` response from `address`. On failure, report the cause and return None."""
     try:
@@ -214,5 +214,5 @@ async def _ask(
         if failure.code() is grpc.StatusCode.UNIMPLEMENTED:
             # A node of an older release responds only once it is a member.
             return peer_pb2.MeetReply(cluster_id=1)
-        tell(cause_of(failure, ANSWER_SECONDS))
+        log_failure(cause_of(failure, ANSWER_SECONDS))
         return None

@@ -38,10 +38,10 @@ CHECK_RECORD_SECONDS = 1.0
 CHECK_READY_SECONDS = 0.05
 """Seconds between readiness checks during startup."""
 
-TOLD_AGAIN_SOON_SECONDS = 5.0
+FIRST_LOG_REPEAT_SECONDS = 5.0
 """Seconds before a join failure is logged a second time. Short, so that an operator sees that it persists."""
 
-TOLD_AGAIN_SECONDS = 30.0
+LOG_REPEAT_SECONDS = 30.0
 """Seconds between further log lines about the same failure."""
 
 _REFUSALS = frozenset(
@@ -55,7 +55,7 @@ _REFUSALS = frozenset(
 _log = get_logger("join")
 
 
-class Troubles:
+class JoinFailureLog:
     """A rate-limited log of join failures. A new cause is logged immediately, a repeated one periodically."""
 
     def __init__(self, log: Logger, peer: str, clock: Callable[[], float] = time.monotonic) -> None:
@@ -63,22 +63,22 @@ class Troubles:
         self._peer = peer
         self._clock = clock
         self._cause = ""
-        self._told_again_at = 0.0
+        self._next_log_at = 0.0
 
-    def tell(self, cause: str) -> None:
+    def log_failure(self, cause: str) -> None:
         """Log the cause of a failed attempt, unless it repeats the last line too soon."""
         now = self._clock()
         is_new = cause != self._cause
-        if not is_new and now < self._told_again_at:
+        if not is_new and now < self._next_log_at:
             return
         self._cause = cause
-        self._told_again_at = now + (TOLD_AGAIN_SOON_SECONDS if is_new else TOLD_AGAIN_SECONDS)
+        self._next_log_at = now + (FIRST_LOG_REPEAT_SECONDS if is_new else LOG_REPEAT_SECONDS)
         self._log.warning("can't join yet, retrying", peer=self._peer, cause=cause)
 
 
 async def join(dialler: Dialler, peers: Sequence[str], request: peer_pb2.JoinReq) -> peer_pb2.JoinReply:
     """Send the join request to each peer in turn until this node is admitted. Raises `JoinRefused`."""
-    troubles = {peer: Troubles(_log, peer) for peer in peers}
+    troubles = {peer: JoinFailureLog(_log, peer) for peer in peers}
     _log.info("asking to join", peer=",".join(peers))
     for peer in itertools.cycle(peers):
         try:
@@ -91,17 +91,17 @@ async def join(dialler: Dialler, peers: Sequence[str], request: peer_pb2.JoinReq
                 ) from None
             if failure.code() in _REFUSALS:
                 raise JoinRefused(f"the cluster at {peer} refused this node: {failure.details()}") from None
-            troubles[peer].tell(cause_of(failure, ATTEMPT_SECONDS))
+            troubles[peer].log_failure(cause_of(failure, ATTEMPT_SECONDS))
         await asyncio.sleep(PAUSE_SECONDS)
     raise JoinRefused("no peers are configured to join through")
 
 
-async def ask_until_heard(dialler: Dialler, node: Node, peers: Sequence[str], request: peer_pb2.JoinReq) -> bool:
+async def join_until_contacted(dialler: Dialler, node: Node, peers: Sequence[str], request: peer_pb2.JoinReq) -> bool:
     """Repeat the join request until this admitted node knows the membership. Return False if refused.
 
     A node that is removed before any member connects to it would otherwise wait forever.
     """
-    troubles = {peer: Troubles(_log, peer) for peer in peers}
+    troubles = {peer: JoinFailureLog(_log, peer) for peer in peers}
     for peer in itertools.cycle(peers):
         await asyncio.sleep(ASK_AGAIN_SECONDS)
         if node.members.by_id:
@@ -119,7 +119,7 @@ async def ask_until_heard(dialler: Dialler, node: Node, peers: Sequence[str], re
             cause = cause_of(failure, ATTEMPT_SECONDS)
         # A node that knows the leader is only waiting for a snapshot.
         if not node.leader_id:
-            troubles[peer].tell(cause)
+            troubles[peer].log_failure(cause)
     return False
 
 
@@ -161,21 +161,23 @@ def statement(config: NodeConfig, node: Node, request: peer_pb2.JoinReq) -> peer
     return stated
 
 
-async def keep_address_recorded(node: Node, own: Callable[[], Member], tell: Callable[[], Awaitable[object]]) -> None:
-    """Call `tell` whenever this node's recorded addresses or name differ from `own`, until cancelled.
+async def keep_address_recorded(
+    node: Node, own: Callable[[], Member], log_failure: Callable[[], Awaitable[object]]
+) -> None:
+    """Call `log_failure` whenever this node's recorded addresses or name differ from `own`, until cancelled.
 
     An old address can be recorded at any time: when this node applies entries from before its start, or when a delayed
     request from its previous run reaches the leader.
     """
-    told: Member | None = None
-    told_at_level = 0
+    announced: Member | None = None
+    reported_at_level = 0
     while True:
         known, level = node.members.by_id.get(node.node_id), node.feature_level.current
-        is_news = known is not told or level != told_at_level
-        if known is not None and is_news and known.instance_id in (0, own().instance_id):
+        has_changed = known is not announced or level != reported_at_level
+        if known is not None and has_changed and known.instance_id in (0, own().instance_id):
             if known != known.restated(own().at_level(level)):
-                await tell()
-            told, told_at_level = known, level
+                await log_failure()
+            announced, reported_at_level = known, level
         await asyncio.sleep(CHECK_RECORD_SECONDS)
 
 
@@ -204,7 +206,7 @@ async def report_ready(node: Node, own: Callable[[], Member]) -> None:
     _log.info("ready to serve client requests", program=f"Meteora {OWN_RELEASE.version}", name=own().name)
 
 
-async def warn_of_vote(node: Node, instance_id: int) -> None:
+async def warn_if_voter(node: Node, instance_id: int) -> None:
     """Wait for the record of a node started with `--learner`, and warn if it is or will become a voter."""
     while True:
         known = node.members.by_id.get(node.node_id)
@@ -229,7 +231,7 @@ async def announce(
     address = request.address.raft_address
     try:
         while True:
-            if await _tell_leader(own_cluster, request) or await _tell_peers(dialler, peers(), request):
+            if await _announce_locally(own_cluster, request) or await _announce_via_peers(dialler, peers(), request):
                 break
             await asyncio.sleep(PAUSE_SECONDS)
     except (ChangeRefused, InvalidRequest) as refusal:
@@ -238,7 +240,7 @@ async def announce(
         _log.info("updated this node's address in the cluster", raft_address=address)
 
 
-async def _tell_leader(own_cluster: Cluster, request: peer_pb2.JoinReq) -> bool:
+async def _announce_locally(own_cluster: Cluster, request: peer_pb2.JoinReq) -> bool:
     """Return whether the leader accepted the request. Raises `ChangeRefused` or `InvalidRequest` on rejection."""
     deadline = asyncio.get_running_loop().time() + ANNOUNCE_SECONDS
     with suppress(NotApplied, OutcomeUnknown, Overloaded):
@@ -247,7 +249,7 @@ async def _tell_leader(own_cluster: Cluster, request: peer_pb2.JoinReq) -> bool:
     return False
 
 
-async def _tell_peers(dialler: Dialler, peers: Sequence[str], request: peer_pb2.JoinReq) -> bool:
+async def _announce_via_peers(dialler: Dialler, peers: Sequence[str], request: peer_pb2.JoinReq) -> bool:
     """Return whether the request succeeded through any peer. Raises `ChangeRefused` on rejection."""
     for peer in peers:
         try:

@@ -15,44 +15,46 @@ from meteora.node.node import Node
 from meteora.observability.logs import get_logger
 from meteora.raft import ConfChange
 from meteora.server.membership.forwarding import POLL_SECONDS
-from meteora.server.requests.call import Asked
+from meteora.server.requests.call import CallContext
 
-HEARD_SECONDS = 1.0
+PEER_RESPONSE_SECONDS = 1.0
 """Seconds that the leader waits for a peer's response: a heartbeat or two, with a margin for a busy machine."""
 
 _log = get_logger("cluster")
 
 
 async def make_change(
-    node: Node, decide: Callable[[], ConfChange | None], asked: Asked, *, is_forced: bool = False
+    node: Node, decide: Callable[[], ConfChange | None], call: CallContext, *, is_forced: bool = False
 ) -> bool:
     """Propose the change that `decide` returns, with no yield in between. Return False if it returns None.
 
     Raises the errors of `decide_change` and `MembershipChanges.make`.
     """
-    change = await decide_change(node, decide, asked, is_forced=is_forced)
+    change = await decide_change(node, decide, call, is_forced=is_forced)
     if change is not None:
-        await node.membership_changes.make(change, asked.deadline)
+        await node.membership_changes.make(change, call.deadline)
     return change is not None
 
 
 async def decide_change(
-    node: Node, decide: Callable[[], ConfChange | None], asked: Asked, *, is_forced: bool
+    node: Node, decide: Callable[[], ConfChange | None], call: CallContext, *, is_forced: bool
 ) -> ConfChange | None:
     """Return the result of `decide` for the membership that is current when this function returns.
 
     Raises `ChangeRefused` if the active voters would not form a quorum after the change, unless it is forced. Raises
-    `NotApplied` if this node cannot confirm that it is the leader, and the errors of `Asked.ensure_allowed`.
+    `NotApplied` if this node cannot confirm that it is the leader, and the errors of `CallContext.ensure_allowed`.
     """
-    deadline, changes, settings = asked.deadline, node.membership_changes, node.settings
+    deadline, changes, settings = call.deadline, node.membership_changes, node.settings
     since = {} if is_forced else changes.answers()
     # Confirm leadership first: a deposed leader may have missed membership changes.
     await node.catch_up(deadline)
-    asked.ensure_allowed()
+    call.ensure_allowed()
     loop = asyncio.get_running_loop()
-    patience_ends_at = min(loop.time() + settings.heartbeat_ticks * settings.tick_seconds + HEARD_SECONDS, deadline)
+    wait_deadline = min(
+        loop.time() + settings.heartbeat_ticks * settings.tick_seconds + PEER_RESPONSE_SECONDS, deadline
+    )
     while True:
-        await changes.wait_for_others(deadline)
+        await changes.wait_for_pending_change(deadline)
         # No `await` from here to the proposal, or the decision could rest on a stale membership.
         change = decide()
         silent = changes.silent_voters_after(change, since) if change is not None else frozenset()
@@ -61,7 +63,7 @@ async def decide_change(
         if is_forced:
             _log.warning("forcing a membership change despite quorum loss", silent=", ".join(map(str, sorted(silent))))
             return change
-        if loop.time() >= patience_ends_at:
+        if loop.time() >= wait_deadline:
             raise _quorum_error(node, change, silent)
         await asyncio.sleep(POLL_SECONDS)
 

@@ -22,7 +22,7 @@ SILENT_TIMEOUTS: Final = 5
 """Election timeouts for which the previous instance must have been inactive."""
 
 
-def former_self(node: Node, request: peer_pb2.JoinReq) -> int:
+def previous_instance(node: Node, request: peer_pb2.JoinReq) -> int:
     """Return the node id of the member that the caller wants to replace, or 0 if there is none.
 
     A dry run (`is_trial`) raises `ChangeRefused` instead of returning 0.
@@ -31,7 +31,7 @@ def former_self(node: Node, request: peer_pb2.JoinReq) -> int:
     instances = {each.instance_id for each in members.by_id.values()} | {instance for _, instance in members.removed}
     if request.is_trial or request.instance_id not in instances:
         for node_id, member in members.by_id.items():
-            if request.node_id in (0, node_id) and _is_former_self(member, request):
+            if request.node_id in (0, node_id) and _is_previous_instance(member, request):
                 return node_id
     if request.is_trial:
         raise ChangeRefused(
@@ -41,7 +41,7 @@ def former_self(node: Node, request: peer_pb2.JoinReq) -> int:
     return 0
 
 
-def _is_former_self(member: Member, request: peer_pb2.JoinReq) -> bool:
+def _is_previous_instance(member: Member, request: peer_pb2.JoinReq) -> bool:
     if request.former_instance_id:
         return member.instance_id == request.former_instance_id
     return member.instance_id != 0 and member.raft_address == request.address.raft_address

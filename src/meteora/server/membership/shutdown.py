@@ -9,7 +9,7 @@ import asyncio
 from meteora.errors import MeteoraError
 from meteora.node import Node
 from meteora.observability.logs import get_logger
-from meteora.server.membership.changes import HAND_OVER_SECONDS
+from meteora.server.membership.changes import LEADER_TRANSFER_SECONDS
 from meteora.server.membership.cluster import Cluster
 
 LEAVE_SECONDS = 5.0
@@ -34,8 +34,8 @@ async def leave_or_transfer(node: Node, cluster: Cluster, *, leaves: bool) -> No
 async def transfer(node: Node) -> None:
     """Transfer leadership if this node is the leader and there is another voter."""
     if node.leads and not _is_last(node):
-        _log.info("transferring leadership", gives_up_after_seconds=HAND_OVER_SECONDS)
-        if not await node.leadership.hand_over(HAND_OVER_SECONDS):
+        _log.info("transferring leadership", gives_up_after_seconds=LEADER_TRANSFER_SECONDS)
+        if not await node.leadership.hand_over(LEADER_TRANSFER_SECONDS):
             _log.warning("stopping as the leader: no other member could take over")
 
 

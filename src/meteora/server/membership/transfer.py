@@ -12,8 +12,8 @@ from meteora.errors import (
 from meteora.node.node import Node
 from meteora.observability.logs import get_logger
 from meteora.server.membership.forwarding import POLL_SECONDS, Forwarder
-from meteora.server.membership.proposals import HEARD_SECONDS
-from meteora.server.requests.call import Asked
+from meteora.server.membership.proposals import PEER_RESPONSE_SECONDS
+from meteora.server.requests.call import CallContext
 
 _log = get_logger("cluster")
 
@@ -25,7 +25,7 @@ class LeadershipTransfer:
         self._node = node
         self._forwarder = forwarder
 
-    async def transfer(self, node_id: int, asked: Asked) -> None:
+    async def transfer(self, node_id: int, call: CallContext) -> None:
         """Transfer leadership to `node_id`, and return once it is the leader.
 
         Raises `InvalidRequest`, `ChangeRefused` if the target is not an active voter, `Unauthenticated`,
@@ -33,28 +33,28 @@ class LeadershipTransfer:
         """
         if node_id == 0:
             raise InvalidRequest("node_id is missing: 0 is not a valid node id")
-        deadline = asked.deadline
+        deadline = call.deadline
         remaining = await self._forwarder.wait_for_leader(deadline)
         if not self._node.leads:
             before = self._node.leader_id
-            await self._forwarder.transfer(node_id, remaining, asked)
-            await self._hear_of_successor(before, node_id, deadline)
+            await self._forwarder.transfer(node_id, remaining, call)
+            await self._wait_for_new_leader(before, node_id, deadline)
         elif node_id != self._node.node_id:
             await self._node.rights.confirm(deadline, None)
-            await self._find_ready(node_id, deadline)
-            asked.ensure_allowed()
-            await self._node.leadership.hand_over_to(node_id, deadline)
+            await self._ensure_active_voter(node_id, deadline)
+            call.ensure_allowed()
+            await self._node.leadership.transfer_to(node_id, deadline)
             _log.info("transferred leadership on request", leader=node_id)
 
-    async def _find_ready(self, successor: int, deadline: float) -> None:
+    async def _ensure_active_voter(self, successor: int, deadline: float) -> None:
         """Raise `ChangeRefused` unless `successor` is an active voter. Wait briefly, as this leader may be new."""
         loop = asyncio.get_running_loop()
-        patience_ends_at = min(loop.time() + HEARD_SECONDS, deadline)
+        wait_deadline = min(loop.time() + PEER_RESPONSE_SECONDS, deadline)
         while True:
             self._check_voter(successor)
             if self._node.leadership.hears(successor) or not self._node.leads:
                 return
-            if loop.time() >= patience_ends_at:
+            if loop.time() >= wait_deadline:
                 at = self._node.members.by_id[successor].raft_address
                 raise ChangeRefused(f"node {successor} at {at} is not responding, so it can't become the leader")
             await asyncio.sleep(POLL_SECONDS)
@@ -68,7 +68,7 @@ class LeadershipTransfer:
             what = "being removed" if node_id in members.configuration.outgoing else "a learner, which can't be elected"
             raise ChangeRefused(f"node {node_id} is {what}; choose one of the voters: {voters}")
 
-    async def _hear_of_successor(self, before: int, successor: int, deadline: float) -> None:
+    async def _wait_for_new_leader(self, before: int, successor: int, deadline: float) -> None:
         """Wait until this node knows the new leader or the deadline passes, so that the response names it."""
         while before != successor and self._node.leader_id in (0, before):
             if asyncio.get_running_loop().time() >= deadline:

@@ -3,7 +3,7 @@
 import resource
 
 
-def write_none() -> None:
+def disable_core_dumps() -> None:
     """Disable core dumps for this process. `prlimit --core` can enable them again."""
     _, hard = resource.getrlimit(resource.RLIMIT_CORE)
     resource.setrlimit(resource.RLIMIT_CORE, (0, hard))

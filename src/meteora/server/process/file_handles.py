@@ -7,17 +7,17 @@ commands that open a node's database also need a high limit, because RocksDB kee
 import resource
 from typing import Final
 
-RESERVED_HANDLES: Final = 1_024
+RESERVED_DESCRIPTORS: Final = 1_024
 """File descriptors reserved for SST files (a few hundred at the default quota), peers and the log."""
 
-_ENOUGH_HANDLES: Final = 1 << 20
+_UNLIMITED_DESCRIPTORS: Final = 1 << 20
 """The limit to use if the system has none."""
 
 
 def raise_limit() -> int:
     """Try to raise the soft file descriptor limit to the hard limit, and return the resulting limit."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = _ENOUGH_HANDLES if hard == resource.RLIM_INFINITY else hard
+    wanted = _UNLIMITED_DESCRIPTORS if hard == resource.RLIM_INFINITY else hard
     if soft != resource.RLIM_INFINITY and soft < wanted:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
@@ -29,9 +29,9 @@ def raise_limit() -> int:
 def limit() -> int:
     """Return the soft file descriptor limit."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    return _ENOUGH_HANDLES if soft == resource.RLIM_INFINITY else soft
+    return _UNLIMITED_DESCRIPTORS if soft == resource.RLIM_INFINITY else soft
 
 
 def connections_within(handles: int, wanted: int) -> int:
     """Return how many of the `wanted` client connections fit within a file descriptor limit."""
-    return min(wanted, max(handles - RESERVED_HANDLES, handles // 2))
+    return min(wanted, max(handles - RESERVED_DESCRIPTORS, handles // 2))

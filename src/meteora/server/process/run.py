@@ -17,7 +17,7 @@ from meteora.observability.standard_streams import copy_stderr_to, unblock_stder
 from meteora.raft.errors import RaftError
 from meteora.server.assembly import Server
 from meteora.server.background import BackgroundTasks
-from meteora.server.local_member import DAMAGES, damage_to_repair
+from meteora.server.local_member import DAMAGES, corruption_to_repair
 from meteora.server.process import core_files, file_handles, long_buffers
 from meteora.server.process.service_manager import READY, STOPPING, ServiceManager
 
@@ -53,7 +53,7 @@ def run(config: NodeConfig, warnings: Sequence[str] = (), on_started: Callable[[
             _log.warning("log file can't be opened", file=path, cause=error.strerror)
     for warning in warnings:
         _log.warning(warning)
-    core_files.write_none()
+    core_files.disable_core_dumps()
     long_buffers.keep(config.max_request_bytes)
     file_handles.raise_limit()
     # The existing objects are permanent, so exclude them from garbage collection.
@@ -81,25 +81,25 @@ async def _serve(config: NodeConfig, on_started: Callable[[], None]) -> None:
     manager = ServiceManager()
     async with AsyncExitStack() as parts:
         parts.callback(manager.finish)
-        BackgroundTasks(parts).run("ping the service manager", manager.stay_alive)
-        await _serve_anew(config, on_started, stop, manager)
+        BackgroundTasks(parts).run("ping the service manager", manager.ping_watchdog)
+        await _serve_with_restarts(config, on_started, stop, manager)
 
 
-async def _serve_anew(
+async def _serve_with_restarts(
     config: NodeConfig, on_started: Callable[[], None], stop: asyncio.Event, manager: ServiceManager
 ) -> None:
     """Serve, and restart as a new instance after a removal while down, or after corruption with `--auto-replace`."""
     damage: MeteoraError | None = None
     while True:
-        server, damage = Server(config, on_started, lambda: manager.tell(READY), damage), None
+        server, damage = Server(config, on_started, lambda: manager.notify(READY), damage), None
         try:
             if not await _serve_once(server, config, stop, manager):
                 return
         except DAMAGES as error:
-            damage = None if stop.is_set() else damage_to_repair(config, error)
+            damage = None if stop.is_set() else corruption_to_repair(config, error)
             if damage is None:
                 if config.has_etcd_flags:
-                    get_logger("server").error("the data is damaged: the node stops", cause=error)
+                    get_logger("server").error("the data is corrupt: stopping the node", cause=error)
                 raise
 
 
@@ -115,7 +115,7 @@ async def _serve_once(server: Server, config: NodeConfig, stop: asyncio.Event, m
         configure(config.log_level, config.log_format, server.node.node_id, has_etcd_fields=config.has_etcd_flags)
         await server.run_until(stopped)
         if stop.is_set():
-            manager.tell(STOPPING)
+            manager.notify(STOPPING)
         return await server.stop() and not stop.is_set()
     finally:
         for task in (starting, stopped):

@@ -16,7 +16,7 @@ READY: Final = "READY=1"
 STOPPING: Final = "STOPPING=1"
 ALIVE: Final = "WATCHDOG=1"
 
-_PINGS_A_PERIOD: Final = 3
+_PINGS_PER_PERIOD: Final = 3
 """Pings per watchdog period, so that one late ping does not trigger the watchdog."""
 
 LAST_SECONDS: Final = 1.0
@@ -32,17 +32,17 @@ class ServiceManager:
         self._address = f"\0{address[1:]}" if address.startswith("@") else address
         self._watchdog_seconds = _watchdog_seconds(environment)
         self._lock = threading.Lock()
-        self._untold: dict[str, None] = {}
+        self._pending: dict[str, None] = {}
         """Pending states in order, without duplicates. The first is being sent."""
         self._sender: threading.Thread | None = None
 
-    def tell(self, state: str) -> None:
+    def notify(self, state: str) -> None:
         """Queue a state notification. Never blocks on the service manager, and ignores send errors."""
         if not self._address:
             return
         with self._lock:
-            is_sending = bool(self._untold)
-            self._untold.setdefault(state)
+            is_sending = bool(self._pending)
+            self._pending.setdefault(state)
         if not is_sending:
             # A daemon thread, so that a stalled service manager cannot prevent the process from exiting.
             self._sender = threading.Thread(target=self._send_all, name="service manager", daemon=True)
@@ -56,18 +56,18 @@ class ServiceManager:
     def _send_all(self) -> None:
         is_done = False
         while not is_done:
-            state = next(iter(self._untold))
+            state = next(iter(self._pending))
             with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as sender:
                 sender.sendto(state.encode(), self._address)
             with self._lock:
-                del self._untold[state]
-                is_done = not self._untold
+                del self._pending[state]
+                is_done = not self._pending
 
-    async def stay_alive(self) -> None:
+    async def ping_watchdog(self) -> None:
         """Ping the watchdog until cancelled. Return immediately if the watchdog is disabled."""
         while self._watchdog_seconds is not None:
-            self.tell(ALIVE)
-            await asyncio.sleep(self._watchdog_seconds / _PINGS_A_PERIOD)
+            self.notify(ALIVE)
+            await asyncio.sleep(self._watchdog_seconds / _PINGS_PER_PERIOD)
 
 
 def _watchdog_seconds(environment: Mapping[str, str]) -> float | None:

@@ -6,7 +6,7 @@ FORWARDED_KEY = "meteora-forwarded"
 """Metadata key that marks a request forwarded by another node, so that it is not forwarded again."""
 
 
-class Asked(Protocol):
+class CallContext(Protocol):
     """The context of a request that changes users or members."""
 
     @property

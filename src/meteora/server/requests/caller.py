@@ -32,7 +32,7 @@ class Ranges:
             return end is None or key < end
         return key < end and range_end != FROM_KEY and range_end <= end
 
-    def hold_prefix(self, prefix: bytes) -> bool:
+    def contains_prefix(self, prefix: bytes) -> bool:
         """Return whether the set contains all keys with a prefix."""
         position = bisect_right(self._starts, prefix) - 1
         if position < 0:
@@ -40,7 +40,7 @@ class Ranges:
         end = self._ends[position]
         return end is None or (prefix < end and not end.startswith(prefix))
 
-    def hold_all(self, first_from: Callable[[bytes], bytes | None]) -> bool:
+    def contains_all(self, first_from: Callable[[bytes], bytes | None]) -> bool:
         """Return whether the set contains every key of another set.
 
         `first_from(key)` returns the other set's first key at or after `key`, or None. It is called at most once per
@@ -75,20 +75,20 @@ class Kind(Enum):
 class Caller:
     """A caller's identity and permissions at one auth revision."""
 
-    __slots__ = ("kind", "may_everything", "readable", "roles", "user", "writable")
+    __slots__ = ("has_full_access", "kind", "readable", "roles", "user", "writable")
 
     def __init__(
         self,
         kind: Kind,
         *,
-        may_everything: bool = False,
+        has_full_access: bool = False,
         user: str = "",
         roles: frozenset[str] = frozenset(),
         readable: Ranges = _NO_KEYS,
         writable: Ranges = _NO_KEYS,
     ) -> None:
         self.kind = kind
-        self.may_everything = may_everything
+        self.has_full_access = has_full_access
         self.user = user
         self.roles = roles
         self.readable = readable
@@ -96,7 +96,7 @@ class Caller:
 
     def may(self, access: Access, key: bytes, range_end: bytes = b"") -> bool:
         """Return whether the caller has `access` to every key of a range; see `Ranges.hold`."""
-        if self.may_everything:
+        if self.has_full_access:
             return True
         # Compare `access` instead of masking it: flag operators are slow, and this is on the hot path.
         if access is Access.READ:
@@ -106,9 +106,9 @@ class Caller:
         return self.readable.hold(key, range_end) and self.writable.hold(key, range_end)
 
 
-ANONYMOUS: Final = Caller(Kind.ANONYMOUS, may_everything=True)
+ANONYMOUS: Final = Caller(Kind.ANONYMOUS, has_full_access=True)
 NOBODY: Final = Caller(Kind.NOBODY)
-MEMBER: Final = Caller(Kind.MEMBER, may_everything=True)
+MEMBER: Final = Caller(Kind.MEMBER, has_full_access=True)
 
 
 def caller_of(users: Users, name: str) -> Caller:
@@ -117,7 +117,7 @@ def caller_of(users: Users, name: str) -> Caller:
     permissions = [each for role in roles if role in users.roles for each in users.roles[role].permissions]
     return Caller(
         Kind.USER,
-        may_everything=ROOT in roles,
+        has_full_access=ROOT in roles,
         user=name,
         roles=frozenset(roles),
         readable=Ranges([each for each in permissions if each.access & Access.READ]),

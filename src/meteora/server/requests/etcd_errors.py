@@ -29,7 +29,7 @@ BEGINNING: Final = "etcdserver: "
 _GO_CLIENT_KEY: Final = b"client-api-version"
 """Metadata that etcd's Go client sends with every call."""
 
-BEFORE_EVENTS: Final = {"/etcdserverpb.Auth/Authenticate": "log in", "/etcdserverpb.Watch/Watch": "watch"}
+WATCH_RESUME_METHODS: Final = {"/etcdserverpb.Auth/Authenticate": "log in", "/etcdserverpb.Watch/Watch": "watch"}
 """The methods that etcd's Go client calls to resume its watches, each with its verb for error messages."""
 
 _Code = grpc.StatusCode
@@ -163,12 +163,14 @@ def raise_status(error: BaseException, metadata: Mapping[bytes, bytes]) -> None:
 
 
 def refusal_code(path: str, metadata: Mapping[bytes, bytes]) -> grpc.StatusCode:
-    """Return the status code for a call that is rejected under overload; see `raise_repeatable_status`."""
-    return _Code.UNAVAILABLE if path in BEFORE_EVENTS and _GO_CLIENT_KEY in metadata else _Code.RESOURCE_EXHAUSTED
+    """Return the status code for a call that is rejected under overload; see `raise_retryable_status`."""
+    return (
+        _Code.UNAVAILABLE if path in WATCH_RESUME_METHODS and _GO_CLIENT_KEY in metadata else _Code.RESOURCE_EXHAUSTED
+    )
 
 
-def raise_repeatable_status(action: str, error: BaseException, metadata: Mapping[bytes, bytes]) -> None:
-    """Raise the status for a `BEFORE_EVENTS` call, so that etcd's Go client retries after a transient error.
+def raise_retryable_status(action: str, error: BaseException, metadata: Mapping[bytes, bytes]) -> None:
+    """Raise the status for a `WATCH_RESUME_METHODS` call, so that etcd's Go client retries after a transient error.
 
     That client permanently closes its watches on etcd's own error messages, and on any code but `UNAVAILABLE`.
     """
@@ -194,7 +196,7 @@ def status_of(metadata: Mapping[bytes, bytes], error: RequestError) -> tuple[grp
     return code, BEGINNING + text
 
 
-def in_words(metadata: Mapping[bytes, bytes], error: RequestError) -> str:
+def go_error_text(metadata: Mapping[bytes, bytes], error: RequestError) -> str:
     """Format etcd's status as a Go gRPC error string, for the `cancel_reason` of a watch."""
     code, text = status_of(metadata, error)
     return f"rpc error: code = {code.name.title().replace('_', '')} desc = {text}"

@@ -33,7 +33,7 @@ AUTHORIZATION_KEY: Final = "authorization"
 TOKEN_KEY: Final = "token"
 """Metadata key under which etcd clients send their token."""
 
-TOLD_AGAIN_SECONDS: Final = 60.0
+LOG_REPEAT_SECONDS: Final = 60.0
 """Minimum seconds between log lines about the same rejection."""
 
 MAX_REMEMBERED: Final = 10_000
@@ -64,7 +64,7 @@ Credential = str | CertificateName | None
 """The proof of a caller's identity: a token or a member's proof from the metadata, a certificate, or nothing."""
 
 
-class _Known(NamedTuple):
+class _CachedToken(NamedTuple):
     """A token that was issued. It may have expired."""
 
     caller: Caller
@@ -81,7 +81,7 @@ class Gate:
         self._node = node
         self._renewals = TokenRenewals(node, clock)
         self.users = node.users
-        self._known: dict[str, _Known] = {}
+        self._known: dict[str, _CachedToken] = {}
         self._callers: dict[str, Caller] = {}
         """Cached callers by user name."""
         self._known_at_revision = 0
@@ -89,19 +89,19 @@ class Gate:
         """Number of requests and batch operations rejected because the caller was not logged in."""
         self.denied = 0
         """Number of requests and batch operations rejected with `PermissionDenied`."""
-        self._refusals = OnceLog(_log, again_after_seconds=TOLD_AGAIN_SECONDS)
+        self._refusals = OnceLog(_log, again_after_seconds=LOG_REPEAT_SECONDS)
 
     # Authentication
 
-    def identify(self, credential: Credential, *, takes_members: bool = False) -> Caller:
-        """Return the caller according to the local state. `takes_members`: whether to accept a member's proof."""
+    def identify(self, credential: Credential, *, accepts_members: bool = False) -> Caller:
+        """Return the caller according to the local state. `accepts_members`: whether to accept a member's proof."""
         if not self.users.is_enabled:
             return ANONYMOUS
         if isinstance(credential, CertificateName):
             return self._user_named(credential.name)
         if not credential:
             return NOBODY
-        if takes_members and self._is_of_member(credential):
+        if accepts_members and self._is_member_proof(credential):
             return MEMBER
         known = self._look_up(credential)
         return known.caller if known is not None and self._renewals.use(known.digest, known.ttl_ms) else NOBODY
@@ -120,7 +120,7 @@ class Gate:
         deadline: float,
         *,
         is_root_needed: bool = False,
-        takes_members: bool = False,
+        accepts_members: bool = False,
     ) -> Caller:
         """Return the caller. Catch up first if root is required, or the credential may be newer than the local state.
 
@@ -129,7 +129,7 @@ class Gate:
         if is_root_needed or (credential and self.users.is_enabled and self._may_be_newer(credential)):
             # A new token must be accepted, and a revoked role must not count.
             await self._node.catch_up(deadline)
-        caller = self.identify(credential, takes_members=takes_members)
+        caller = self.identify(credential, accepts_members=accepts_members)
         if is_root_needed:
             self.ensure_root(caller, credential)
         elif caller.kind is Kind.NOBODY:
@@ -150,7 +150,7 @@ class Gate:
 
     def ensure_root(self, caller: Caller, credential: Credential) -> None:
         """Raise `Unauthenticated` or `PermissionDenied` unless the caller may do everything."""
-        if not caller.may_everything:
+        if not caller.has_full_access:
             raise self.refusal(caller, credential, f"may not do that: it needs the role {ROOT}")
 
     def refusal(self, caller: Caller, credential: Credential, why: str) -> Unauthenticated | PermissionDenied:
@@ -182,7 +182,7 @@ class Gate:
         """The proof that this node is a member, for other members; empty if there is no secret yet."""
         return f"Member {_proof(self.users)}" if self.users.secret else ""
 
-    def _is_of_member(self, authorization: str) -> bool:
+    def _is_member_proof(self, authorization: str) -> bool:
         proof = self.member_authorization
         return bool(proof) and hmac.compare_digest(authorization.encode(), proof.encode())
 
@@ -201,7 +201,7 @@ class Gate:
             self._callers.clear()
             self._known_at_revision = self.users.revision
 
-    def _look_up(self, authorization: str) -> _Known | None:
+    def _look_up(self, authorization: str) -> _CachedToken | None:
         self._forget_outdated()
         known = self._known.get(authorization)
         if known is None:
@@ -210,15 +210,15 @@ class Gate:
                 self._known[authorization] = known
         return known
 
-    def _find(self, authorization: str) -> _Known | None:
+    def _find(self, authorization: str) -> _CachedToken | None:
         # etcd clients omit the "Bearer" prefix.
-        has_word = authorization[: len(_BEARER)].lower() == _BEARER
-        secret = authorization[len(_BEARER) :] if has_word else authorization
+        has_bearer_prefix = authorization[: len(_BEARER)].lower() == _BEARER
+        secret = authorization[len(_BEARER) :] if has_bearer_prefix else authorization
         digest = digest_of(secret)
         token = self.users.tokens.get(digest)
         if token is None or token.user not in self.users.users:
             return None
-        return _Known(self._user_named(token.user), digest, ttl_ms_of(secret))
+        return _CachedToken(self._user_named(token.user), digest, ttl_ms_of(secret))
 
 
 class TokenUse:

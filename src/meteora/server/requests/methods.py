@@ -39,7 +39,7 @@ class Trait(Flag):
     """A new member serves the method before it has caught up. The method shows clients no keys, members or users."""
     WITHOUT_LEADER = auto()
     """The policy requires only a login for this root-only method. The handler tries to catch up and checks the role."""
-    OF_MEMBERS = auto()
+    ACCEPTS_MEMBERS = auto()
     """The policy admits a member's valid proof without catching up, so the call waits for no unapplied write."""
     CONTEXT = auto()
     """The handler takes a `ServerCall` instead of a `Request`, because it belongs to a library or the transport."""
@@ -75,18 +75,18 @@ class Rpc:
         self.name = f"{service}/{method}"
         self.needs = needs
         self.traits = traits
-        self.is_of_etcd = Trait.ETCD in traits
-        self.is_of_users = Trait.USERS in traits
+        self.is_from_etcd = Trait.ETCD in traits
+        self.is_auth_api = Trait.USERS in traits
         self.is_served_while_closed = Trait.WHILE_CLOSED in traits
         self.is_audited = Trait.UNAUDITED not in traits
         self.is_brief = needs in (Needs.KEYS, Needs.LOGIN) and Trait.LASTS not in traits
         """Whether the method waits only for the cluster, so a long duration counts as slow."""
         self.share = next((share for trait, share in _SHARES.items() if trait in traits), None)
         """Fraction of the slots held by long-lived calls at which this method is rejected; None for no limit."""
-        self.raise_status = etcd_errors.raise_status if self.is_of_etcd else errors.raise_status
+        self.raise_status = etcd_errors.raise_status if self.is_from_etcd else errors.raise_status
         """Raises the status and message that this API's clients expect for an error."""
-        if action := etcd_errors.BEFORE_EVENTS.get(f"/{self.name}"):
-            self.raise_status = partial(etcd_errors.raise_repeatable_status, action)
+        if action := etcd_errors.WATCH_RESUME_METHODS.get(f"/{self.name}"):
+            self.raise_status = partial(etcd_errors.raise_retryable_status, action)
 
 
 def _service(name: str, common: Trait, **methods: tuple[Needs, Trait]) -> Iterator[Rpc]:
@@ -96,7 +96,7 @@ def _service(name: str, common: Trait, **methods: tuple[Needs, Trait]) -> Iterat
 _BOTH_PORTS: Final = Trait.KV_PORT | Trait.RAFT_PORT
 _OF_CLUSTER: Final = Trait.KV_PORT | Trait.MAJORITY
 
-_OF_AUTH: Final = {
+_AUTH_METHODS: Final = {
     "Authenticate": (Needs.NOTHING, Trait.NONE),
     "AuthStatus": (Needs.NOTHING, Trait.UNAUDITED),
     "AuthEnable": (Needs.ROOT, Trait.NONE),
@@ -127,7 +127,7 @@ _ROWS: Final = (
         Delete=(Needs.KEYS, Trait.FAST),
         Batch=(Needs.KEYS, Trait.NONE),
     ),
-    *_service("meteora.auth.AuthService", _OF_CLUSTER | Trait.USERS, **_OF_AUTH),
+    *_service("meteora.auth.AuthService", _OF_CLUSTER | Trait.USERS, **_AUTH_METHODS),
     *_service(
         "meteora.history.HistoryService",
         _OF_CLUSTER,
@@ -175,8 +175,8 @@ _ROWS: Final = (
         Join=(Needs.NOTHING, Trait.WHILE_CLOSED),
         Meet=(Needs.NOTHING, Trait.WHILE_CLOSED | Trait.UNAUDITED),
         # Members authenticate with their proof. Otherwise any user could bypass the permission check on a lease's keys.
-        Leases=(Needs.ROOT, Trait.OF_MEMBERS | Trait.UNAUDITED),
-        UsersTurn=(Needs.ROOT, Trait.OF_MEMBERS | Trait.UNAUDITED),
+        Leases=(Needs.ROOT, Trait.ACCEPTS_MEMBERS | Trait.UNAUDITED),
+        UsersTurn=(Needs.ROOT, Trait.ACCEPTS_MEMBERS | Trait.UNAUDITED),
     ),
     *_service(
         "etcdserverpb.KV",
@@ -202,7 +202,7 @@ _ROWS: Final = (
         LeaseTimeToLive=(Needs.KEYS, Trait.FAST | Trait.UNAUDITED | Trait.COUNTED),
         LeaseLeases=(Needs.LOGIN, Trait.UNAUDITED | Trait.COUNTED),
     ),
-    *_service("etcdserverpb.Auth", _OF_CLUSTER | Trait.ETCD | Trait.USERS, **_OF_AUTH),
+    *_service("etcdserverpb.Auth", _OF_CLUSTER | Trait.ETCD | Trait.USERS, **_AUTH_METHODS),
     *_service(
         "etcdserverpb.Cluster",
         Trait.KV_PORT | Trait.ETCD,

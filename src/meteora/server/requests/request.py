@@ -60,7 +60,7 @@ class Request(Record):
     ) -> None:
         """Raises `CallFailed` if the request names another cluster."""
         Record.__init__(self, policy.journal, rpc, remote, policy.journal.now())
-        is_of_etcd = rpc.is_of_etcd
+        is_from_etcd = rpc.is_from_etcd
         if CLUSTER_KEY in metadata and metadata[CLUSTER_KEY] != policy.cluster:
             why = f"belongs to another cluster, {policy.cluster.decode()}"
             raise aborted(grpc.StatusCode.UNAVAILABLE, why, OTHER_CLUSTER_METADATA)
@@ -70,9 +70,9 @@ class Request(Record):
         """The client that this request belongs to for fair scheduling."""
         self.is_identified = False
         """Whether the handler has tried to identify the caller."""
-        self.wants_leader = is_of_etcd and b"hasleader" in metadata and metadata[b"hasleader"] == b"true"
+        self.wants_leader = is_from_etcd and b"hasleader" in metadata and metadata[b"hasleader"] == b"true"
         """Whether the caller requires the node to have a leader (etcd's `hasleader` metadata)."""
-        name = _TOKEN if is_of_etcd and _TOKEN in metadata else _AUTHORIZATION
+        name = _TOKEN if is_from_etcd and _TOKEN in metadata else _AUTHORIZATION
         self._credential: Credential = None
         if name in metadata:
             self._credential = metadata[name].decode("latin-1")
@@ -80,26 +80,26 @@ class Request(Record):
             self._credential = _certificate_name(remote, metadata)
         self.metadata = metadata
         self._policy = policy
-        self._forwards = policy.forwards or is_of_etcd
+        self._forwards = policy.forwards or is_from_etcd
         self._users_revision = policy.users.revision
         self._caller: Caller | None = None
         self._call: ServerCall | None = None
         self.may_outlast_token = False
         """Whether the call is a stream or has a task. If so, each check validates the token again."""
-        self._obstacle: NotApplied | Overloaded | None = None
+        self._deferred_error: NotApplied | Overloaded | None = None
         """The reason why `wait` found no leader, or could not catch up."""
         self._is_here = True
-        self._are_rights_confirmed = False
+        self._are_permissions_confirmed = False
         self.has_current_keys = False
         """Whether the admission has shown that this node has all writes that were acknowledged before the request."""
 
-    def attach(self, call: ServerCall, *, takes_members: bool) -> None:
-        """Attach the call of a request that runs in a task. `takes_members`: whether it arrived on the Raft port."""
+    def attach(self, call: ServerCall, *, accepts_members: bool) -> None:
+        """Attach the call of a request that runs in a task. `accepts_members`: whether it arrived on the Raft port."""
         self._call = call
         self.may_outlast_token = True
-        self.is_of_peer = takes_members
-        self.is_forwarded = self.was_forwarded and takes_members
-        if takes_members and isinstance(self._credential, CertificateName):
+        self.is_from_peer = accepts_members
+        self.is_forwarded = self.was_forwarded and accepts_members
+        if accepts_members and isinstance(self._credential, CertificateName):
             # Certificates from the peer CA do not identify users.
             self._credential = None
 
@@ -143,7 +143,7 @@ class Request(Record):
     def caller(self) -> Caller:
         """Return the caller according to the current users and roles."""
         if self._caller is None or self.may_outlast_token or self.have_users_changed:
-            self._caller = self._policy.gate.identify(self._credential, takes_members=self.is_of_peer)
+            self._caller = self._policy.gate.identify(self._credential, accepts_members=self.is_from_peer)
             self.user = self.user or self._caller.user
         return self._caller
 
@@ -197,7 +197,7 @@ class Request(Record):
     def ensure_own(self, is_own: Callable[[Caller], bool]) -> None:
         """Raise `Unauthenticated` or `PermissionDenied` unless the caller has full access or satisfies `is_own`."""
         caller = self.caller()
-        if not (caller.may_everything or (caller.kind is Kind.USER and is_own(caller))):
+        if not (caller.has_full_access or (caller.kind is Kind.USER and is_own(caller))):
             raise self._policy.gate.refusal(caller, self._credential, "may view only its own account and roles")
 
     async def ensure_root(self) -> None:
@@ -256,17 +256,17 @@ class Request(Record):
             await policy.node.opening.wait(self.deadline)
         if needs in (Needs.NOTHING, Needs.KEYS):
             return
-        if rpc.is_of_users and needs is Needs.LOGIN:
+        if rpc.is_auth_api and needs is Needs.LOGIN:
             await policy.node.catch_up(self.deadline)
-        if not policy.node.users.is_enabled and not rpc.is_of_users:
+        if not policy.node.users.is_enabled and not rpc.is_auth_api:
             # Authentication may have been enabled by an entry that this node has not applied. Requests that change data
             # catch up and are checked again.
             return
-        if Trait.OF_MEMBERS in rpc.traits and self.caller() is MEMBER:
+        if Trait.ACCEPTS_MEMBERS in rpc.traits and self.caller() is MEMBER:
             return
         is_root_needed = needs is Needs.ROOT and Trait.WITHOUT_LEADER not in rpc.traits
         caller = await policy.gate.admit(
-            self._credential, self.deadline, is_root_needed=is_root_needed, takes_members=self.is_of_peer
+            self._credential, self.deadline, is_root_needed=is_root_needed, accepts_members=self.is_from_peer
         )
         self.user = caller.user
 
@@ -278,17 +278,17 @@ class Request(Record):
         if self._must_wait(not serializable):
             await self.wait(not serializable)
         if self._policy.users.is_enabled and not serializable and not self._may_read(ranges):
-            await self._confirm_rights()
+            await self._confirm_permissions()
         return self.reads_here(serializable)
 
     async def admit_reads(self, ranges: Iterable[tuple[bytes, bytes]]) -> None:
         """Admit a batch's linearizable reads, after `wait`. Errors are deferred to `reads_here`."""
         if not self._may_read(ranges):
-            await self._confirm_rights()
+            await self._confirm_permissions()
 
     def _may_read(self, ranges: Iterable[tuple[bytes, bytes]]) -> bool:
         caller = self.caller()
-        return caller.may_everything or all(caller.may(Access.READ, key, end) for key, end in ranges)
+        return caller.has_full_access or all(caller.may(Access.READ, key, end) for key, end in ranges)
 
     async def admit_write(
         self, *, is_retry: bool = False, at_once: bool = False, needs: Iterable[Need] | None = None
@@ -304,30 +304,30 @@ class Request(Record):
         if not (at_once and policy.node.rights.are_known_as_leader()) or (
             policy.users.is_enabled and self._lacks(needs)
         ):
-            await self._confirm_rights()
+            await self._confirm_permissions()
         return self.writes_here(is_retry)
 
     async def admit_writes(self, needs: Iterable[Need]) -> None:
         """Admit a batch's writes, after `wait`. Queue them immediately. Errors are deferred to `writes_here`."""
         if not self._policy.node.rights.are_known_as_leader() or self._lacks(needs):
-            await self._confirm_rights()
+            await self._confirm_permissions()
 
     def _lacks(self, needs: Iterable[Need] | None) -> bool:
         """Return whether this node would deny a write. A denial has no commit to prove that the node still leads."""
         caller = self.caller()
-        if caller.may_everything:
+        if caller.has_full_access:
             return False
         return not all(starmap(caller.may, _needs_of(self.subject) if needs is None else needs))
 
-    async def _confirm_rights(self) -> None:
-        if self._are_rights_confirmed or self._obstacle is not None or not self._is_here:
+    async def _confirm_permissions(self) -> None:
+        if self._are_permissions_confirmed or self._deferred_error is not None or not self._is_here:
             return
         self.awaits_admission = True
         try:
             self.has_current_keys = await self._policy.node.rights.confirm(self.deadline, self.client)
-            self._are_rights_confirmed = True
+            self._are_permissions_confirmed = True
         except (NotApplied, Overloaded) as cause:
-            self._obstacle = cause.with_traceback(None)
+            self._deferred_error = cause.with_traceback(None)
         self.awaits_admission = False
 
     async def take_write(self, *, at_once: bool = False) -> RequestId | None:
@@ -347,8 +347,8 @@ class Request(Record):
         """
         if serializable:
             return True
-        if self._obstacle is not None:
-            raise type(self._obstacle)(str(self._obstacle))
+        if self._deferred_error is not None:
+            raise type(self._deferred_error)(str(self._deferred_error))
         return self._is_here
 
     def writes_here(self, is_retry: bool) -> bool:
@@ -356,8 +356,8 @@ class Request(Record):
 
         For a retry, that error is `OutcomeUnknown`, because an earlier attempt may be applied.
         """
-        if self._obstacle is not None:
-            raise self.unserved(self._obstacle, may_be_applied=is_retry)
+        if self._deferred_error is not None:
+            raise self.unserved(self._deferred_error, may_be_applied=is_retry)
         return self._is_here
 
     def _must_wait(self, needs_leader: bool) -> bool:
@@ -379,7 +379,7 @@ class Request(Record):
         """
         self.awaits_admission = True
         await self.wait_for_wanted_leader()
-        self._obstacle = None
+        self._deferred_error = None
         try:
             await self.identify()
             if needs_leader:
@@ -387,7 +387,7 @@ class Request(Record):
         except (NotApplied, Overloaded) as cause:
             if not needs_leader:
                 raise
-            self._obstacle = cause.with_traceback(None)
+            self._deferred_error = cause.with_traceback(None)
         self.awaits_admission = False
 
     async def wait_for_wanted_leader(self) -> None:
@@ -438,7 +438,7 @@ def _certificate_name(remote: Remote, metadata: dict[bytes, bytes]) -> Certifica
     Cross-origin requests get None, because a browser presents the certificate on behalf of any page.
     """
     certificate = remote.certificate
-    is_other_page = b"origin" in metadata and metadata.get(b"sec-fetch-site") != b"same-origin"
-    if certificate is None or not certificate.common_name or is_other_page:
+    is_cross_origin = b"origin" in metadata and metadata.get(b"sec-fetch-site") != b"same-origin"
+    if certificate is None or not certificate.common_name or is_cross_origin:
         return None
     return CertificateName(certificate.common_name)

@@ -32,12 +32,12 @@ class PolicyServer:
     """A wrapper for an `RpcServer` that applies the policy to the requests of its services."""
 
     def __init__(
-        self, server: RpcServer, policy: Policy, *, takes_members: bool, long_calls: LongCalls | None = None
+        self, server: RpcServer, policy: Policy, *, accepts_members: bool, long_calls: LongCalls | None = None
     ) -> None:
-        """`takes_members`: whether this port accepts a member's proof as a credential."""
+        """`accepts_members`: whether this port accepts a member's proof as a credential."""
         self._server = server
         self._policy = policy
-        self._takes_members = takes_members
+        self._takes_members = accepts_members
         self._long_calls = long_calls
         server.screen_long_requests(self._ensure_login)
         server.refuse_by(refusal_code)
@@ -68,7 +68,7 @@ class PolicyServer:
                 responses = partial(responses_of, duplex[name])
                 handlers[name] = _FACTORIES[True, True](responses, handler.request_deserializer, _kept_encoded(bytes))
             else:
-                handlers[name] = _in_task(fast[name]) if name in fast else self._judged(rpcs[name], handler)
+                handlers[name] = _in_task(fast[name]) if name in fast else self._with_policy(rpcs[name], handler)
         self._server.add_registered_method_handlers(service_name, handlers)
         self._server.add_fast_methods(service_name, fast)
         self._server.add_duplex_methods(service_name, duplex)
@@ -79,7 +79,7 @@ class PolicyServer:
         if rpc.needs is Needs.NOTHING or not self._policy.users.is_enabled:
             return
         request = Request(self._policy, rpc, call.metadata, call.time_remaining(), call.stream)
-        request.attach(call, takes_members=self._takes_members)
+        request.attach(call, accepts_members=self._takes_members)
         try:
             # Only the handler knows the outcome to report if this node can't catch up.
             with suppress(NotApplied, Overloaded):
@@ -93,7 +93,7 @@ class PolicyServer:
     def _request(self, rpc: Rpc, message: object, call: ServerCall) -> Iterator[Request]:
         """Yield a call's `Request`. On exit, pass its record to the journal and convert any error to a status."""
         request = Request(self._policy, rpc, call.metadata, call.time_remaining(), call.stream)
-        request.attach(call, takes_members=self._takes_members)
+        request.attach(call, accepts_members=self._takes_members)
         request.message = message
         share, long_calls = rpc.share, self._long_calls
         slots = None if share is None or long_calls is None else Slots(long_calls, share, call.stream)
@@ -110,13 +110,13 @@ class PolicyServer:
                 slots.close()
         request.end(None, 0)
 
-    def _judged(self, rpc: Rpc, handler: Any) -> Any:
+    def _with_policy(self, rpc: Rpc, handler: Any) -> Any:
         needs, takes_context = rpc.needs, Trait.CONTEXT in rpc.traits
         if takes_context and needs is Needs.NOTHING and rpc.share is None:
             return handler
         behaviour: Any = handler.unary_unary or handler.unary_stream or handler.stream_unary or handler.stream_stream
 
-        def ensure_asked(request: Request) -> None:
+        def ensure_identified(request: Request) -> None:
             ensure(
                 needs is not Needs.KEYS or request.is_identified,
                 f"{rpc.method} responded without identifying its caller",
@@ -126,7 +126,7 @@ class PolicyServer:
             with self._request(rpc, message, call) as request:
                 await request.admit()
                 request.response = await behaviour(message, call if takes_context else request)
-            ensure_asked(request)
+            ensure_identified(request)
             return request.response
 
         async def stream(message: Any, call: ServerCall) -> Any:
@@ -135,7 +135,7 @@ class PolicyServer:
                 with nullcontext() if takes_context else closing(request.using_token()):
                     async with aclosing(behaviour(message, call if takes_context else request)) as responses:
                         async for response in responses:
-                            ensure_asked(request)
+                            ensure_identified(request)
                             yield response
                             del response  # An idle stream must not keep it in memory.
 

@@ -20,7 +20,7 @@ class StreamPermissions:
         self._login: tuple[str, str] | None = None
         """The user's name and password hash, once this node has accepted the token."""
         self._caller = self._find()
-        self._found_at_revision = self._judged_at_revision = gate.users.revision
+        self._found_at_revision = self._checked_at_revision = gate.users.revision
 
     def _find(self) -> Caller:
         users = self._gate.users
@@ -35,8 +35,8 @@ class StreamPermissions:
 
     def has_changed(self) -> bool:
         """Return whether users or roles have changed since the last call."""
-        before, self._judged_at_revision = self._judged_at_revision, self._gate.users.revision
-        return before != self._judged_at_revision
+        before, self._checked_at_revision = self._checked_at_revision, self._gate.users.revision
+        return before != self._checked_at_revision
 
     def is_logged_in(self) -> bool:
         """Return whether the caller is logged in or authentication is disabled."""

@@ -18,7 +18,7 @@ _MAX_INT64: Final = (1 << 63) - 1
 _T = TypeVar("_T")
 
 
-class Unusual(Exception):
+class NonCanonical(Exception):
     """A message is malformed or not in canonical form."""
 
 
@@ -26,7 +26,7 @@ def parsed(message: bytes, parse: "Callable[[Fields], _T]", kind: type[Message])
     """Decode a message with `parse`, re-encoding it first if necessary. Raises protobuf's `DecodeError`."""
     try:
         return parse(Fields(message, 0, len(message)))
-    except Unusual:
+    except NonCanonical:
         request: Any = kind.FromString(message)
     request.DiscardUnknownFields()
     rewritten = request.SerializeToString()
@@ -34,7 +34,7 @@ def parsed(message: bytes, parse: "Callable[[Fields], _T]", kind: type[Message])
 
 
 class Fields:
-    """A cursor over the fields of one message. Its methods raise `Unusual`."""
+    """A cursor over the fields of one message. Its methods raise `NonCanonical`."""
 
     __slots__ = ("_at", "_data", "_end", "_is_delimited", "_number", "_seen")
 
@@ -58,14 +58,14 @@ class Fields:
         if self._is_delimited:
             self._at += self._number
         if tag < 8 or self._at > self._end or (tag & 7 and not self._is_delimited):
-            raise Unusual
+            raise NonCanonical
         return tag >> 3
 
     def once(self, field: int) -> None:
-        """Raise `Unusual` if a singular field or a oneof occurs twice: protobuf would merge or replace it."""
+        """Raise `NonCanonical` if a singular field or a oneof occurs twice: protobuf would merge or replace it."""
         bit = 1 << min(field, 30)
         if self._seen & bit:
-            raise Unusual
+            raise NonCanonical
         self._seen |= bit
 
     def _varint(self) -> int:
@@ -82,18 +82,18 @@ class Fields:
                     break
                 return number
             shift += 7
-        raise Unusual
+        raise NonCanonical
 
     def number(self) -> int:
         """Return the current field as an int64."""
         if self._is_delimited:
-            raise Unusual
+            raise NonCanonical
         return self._number - (1 << 64) if self._number > _MAX_INT64 else self._number
 
     def unsigned(self) -> int:
         """Return the current field as a uint64."""
         if self._is_delimited:
-            raise Unusual
+            raise NonCanonical
         return self._number
 
     def enum(self) -> int:
@@ -103,11 +103,11 @@ class Fields:
     def text(self) -> bytes:
         """Return the current field as bytes."""
         if not self._is_delimited:
-            raise Unusual
+            raise NonCanonical
         return self._data[self._at - self._number : self._at]
 
     def message(self) -> "Fields":
         """Return the current field as a message."""
         if not self._is_delimited:
-            raise Unusual
+            raise NonCanonical
         return Fields(self._data, self._at - self._number, self._at)

@@ -178,7 +178,7 @@ def _behind_policy(backend: Backend, ports: Mapping[Trait, Port | None]) -> dict
         trait: PolicyServer(
             port.server,
             policy,
-            takes_members=trait is Trait.RAFT_PORT,
+            accepts_members=trait is Trait.RAFT_PORT,
             long_calls=None if port.bounds is None else LongCalls(port.bounds),
         )
         for trait, port in ports.items()

@@ -11,7 +11,13 @@ from meteora.server.directory_notes import note_failure
 from meteora.server.membership.cluster import Cluster
 from meteora.server.membership.finding import PeerSearch
 from meteora.server.membership.founding import ask_peers
-from meteora.server.membership.joining import announce, ask_until_heard, join_request, keep_address_recorded, statement
+from meteora.server.membership.joining import (
+    announce,
+    join_request,
+    join_until_contacted,
+    keep_address_recorded,
+    statement,
+)
 from meteora.server.membership.records import member_of
 from meteora.server.start.host import Host
 from meteora.server.start.plan import ensure_usable
@@ -107,7 +113,7 @@ async def confirm_membership(
     request = join_request(config, node.settings.instance_id, host.release, needs_announcement=must_be_added)
     request.run_id = node.settings.run_id
     is_unknown = config.peers_to_ask and not node.members.by_id
-    if is_unknown and not await ask_until_heard(dialler, node, config.peers_to_ask, request):
+    if is_unknown and not await join_until_contacted(dialler, node, config.peers_to_ask, request):
         node.removal.note(Removal.WHILE_RUNNING if has_just_joined else Removal.WHILE_DOWN)
         return
 

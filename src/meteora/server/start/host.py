@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 
-from meteora.clocks import seconds_awake_or_not
+from meteora.clocks import boottime_seconds
 from meteora.features import OWN_RELEASE, Release
 from meteora.server.membership.founding import Newcomer
 from meteora.transport.dialler import Dialler
@@ -24,9 +24,9 @@ class Host:
     reception: Reception
     new_transport: Callable[[Identity, Inbox, Callable[[], str]], Transport]
     """The transport factory. Its last argument returns the Raft address that the node advertises."""
-    has_proven_peers: bool
+    has_authenticated_peers: bool
     """Whether the Raft port requires a peer certificate."""
     release: Release = OWN_RELEASE
-    clock: Callable[[], float] = seconds_awake_or_not
+    clock: Callable[[], float] = boottime_seconds
     wall_clock: Callable[[], float] = time.time
     random_below: Callable[[int], int] = random.SystemRandom().randrange

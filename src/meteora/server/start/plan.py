@@ -39,11 +39,11 @@ class Findings(NamedTuple):
 class Plan(Enum):
     """The next startup step."""
 
-    GO_ON = auto()
+    RESUME = auto()
     """Resume as an existing member."""
     REPLACE = auto()
     """Set the corrupt state aside once the cluster can replace this member. Then plan again."""
-    LEAVE_BEHIND = auto()
+    SET_ASIDE = auto()
     """Set the state of a removed member aside. Then plan again."""
     SWAP = auto()
     """Migrate etcd's data in place, together with the other etcd members."""
@@ -59,7 +59,7 @@ def plan_start(config: NodeConfig, found: Findings) -> Plan:
     """Return the next step. Raise `DataDirectoryError` or `ConfigurationError` if the node must not start."""
     identity = found.identity
     if found.damage is not None:
-        _ensure_room_for_damage(found.damage, found.damaged_states)
+        _check_corrupt_state_limit(found.damage, found.damaged_states)
         return Plan.REPLACE
     if identity is not None:
         ensure_usable(config, identity)
@@ -68,7 +68,7 @@ def plan_start(config: NodeConfig, found: Findings) -> Plan:
     if identity is None or not identity.cluster_id:
         return _plan_of_newcomer(config, found)
     if identity.removed:
-        return Plan.LEAVE_BEHIND
+        return Plan.SET_ASIDE
     if not found.has_log:
         # Without its log, this node could vote twice in a term and lose acknowledged entries.
         raise DirectoryDamaged(
@@ -76,7 +76,7 @@ def plan_start(config: NodeConfig, found: Findings) -> Plan:
             f"votes and acknowledged entries. To rejoin, run meteora leave -i {identity.node_id} against another "
             f"member, then start this node with -p and an empty directory. {SALVAGE_ADVICE}"
         )
-    return Plan.GO_ON
+    return Plan.RESUME
 
 
 def _plan_of_newcomer(config: NodeConfig, found: Findings) -> Plan:
@@ -100,7 +100,7 @@ def _plan_of_newcomer(config: NodeConfig, found: Findings) -> Plan:
         return Plan.MEET
     if config.peers_to_ask:
         return Plan.JOIN
-    ensure_may_found(config, found)
+    ensure_may_bootstrap(config, found)
     return Plan.FOUND
 
 
@@ -110,7 +110,7 @@ def needs_announcement(config: NodeConfig, former: Identity | None) -> bool:
     return state == "existing" if former is None else state is not None and former.removed
 
 
-def ensure_may_found(config: NodeConfig, found: Findings) -> None:
+def ensure_may_bootstrap(config: NodeConfig, found: Findings) -> None:
     """Raise `DataDirectoryError` or `ConfigurationError` if this node must not bootstrap a cluster."""
     if found.etcd_trace:
         raise beside_etcd_error(config, found.etcd_trace)
@@ -139,7 +139,7 @@ def ensure_usable(config: NodeConfig, identity: Identity) -> None:
         raise removed_error(config, identity)
 
 
-def _ensure_room_for_damage(damage: MeteoraError, earlier: Sequence[str]) -> None:
+def _check_corrupt_state_limit(damage: MeteoraError, earlier: Sequence[str]) -> None:
     if len(earlier) >= MAX_DAMAGED_STATES:
         raise not_replaced_error(damage, f"the data is corrupt again: check the disk, and remove {', '.join(earlier)}")
 

@@ -25,7 +25,7 @@ from meteora.server.start.host import Host
 from meteora.server.start.plan import (
     Findings,
     Plan,
-    ensure_may_found,
+    ensure_may_bootstrap,
     needs_announcement,
     not_replaced_error,
     plan_start,
@@ -68,14 +68,14 @@ class Start:
     @property
     def waits_for_peers(self) -> bool:
         """Whether the node needs other nodes before it can serve."""
-        return self._plan not in (Plan.GO_ON, Plan.FOUND) or self.swap.is_under_way
+        return self._plan not in (Plan.RESUME, Plan.FOUND) or self.swap.is_in_progress
 
     async def run(self, config: NodeConfig, host: Host) -> Identity:
         """Wait until the node is a member, and return its identity. `config` has the ports that were bound.
 
         Raises `ConfigurationError`, `DataDirectoryError`, `StorageError` or `JoinRefused`.
         """
-        while self._plan in (Plan.REPLACE, Plan.LEAVE_BEHIND):
+        while self._plan in (Plan.REPLACE, Plan.SET_ASIDE):
             await self._set_aside(config, host)
             self._plan = plan_start(config, self._findings())
         if self._plan is Plan.SWAP:
@@ -83,8 +83,8 @@ class Start:
             self.has_joined = True
         else:
             await self.disk.run(self.disk.migrate_log)
-            if self._plan is Plan.GO_ON:
-                self._go_on(config)
+            if self._plan is Plan.RESUME:
+                self._resume(config)
             else:
                 await self._begin(config, host)
         self.swap.keep_etcd_out(config)
@@ -113,7 +113,7 @@ class Start:
             aside = self._directory.set_aside(datetime.now(UTC))
             _log.info("this node was removed from its cluster before: old state set aside", moved_to=aside)
             return
-        _log.error("the data is damaged: asking to replace this member", cause=self._damage, remedy=MAJORITY_ADVICE)
+        _log.error("the data is corrupt: asking to replace this member", cause=self._damage, remedy=MAJORITY_ADVICE)
         try:
             await join(host.dialler, config.peers_to_ask, _trial(config, host, self._directory.instance_id))
         except JoinRefused as error:
@@ -121,7 +121,7 @@ class Start:
         _log.warning("corrupt state set aside", moved_to=self._directory.set_damaged_aside(datetime.now(UTC)))
         self._damage = None
 
-    def _go_on(self, config: NodeConfig) -> None:
+    def _resume(self, config: NodeConfig) -> None:
         if config.peer_raft_address is not None or config.initial_cluster:
             option = "--initial-cluster" if config.initial_cluster else "-p"
             _log.info(
@@ -140,7 +140,7 @@ class Start:
             self.disk.make_log(identity.node_id)
             identity = directory.create_identity(config.node_id, _new_id())
         if found.former is not None and found.former.removed:
-            _log.info("this node was removed, and joins again")
+            _log.info("this node was removed and is rejoining")
         if self._plan is Plan.JOIN:
             await self._join(config, host, identity, config.peers_to_ask)
             return
@@ -150,8 +150,8 @@ class Start:
                 async with asyncio.timeout(JOIN_SECONDS * len(members)):
                     await self._join_listed(config, host, identity, members, found)
                 return
-        ensure_may_found(config, found)
-        await self._found(config, host, identity)
+        ensure_may_bootstrap(config, found)
+        await self._bootstrap(config, host, identity)
 
     async def _join_listed(
         self,
@@ -186,7 +186,7 @@ class Start:
         # A removed member must never replace its own successor.
         request.replaces = config.auto_replace and not (former and former.removed)
         request.former_instance_id = former.instance_id if former and request.replaces else 0
-        if request.replaces and await self._has_former_self(config, host, members, request.former_instance_id):
+        if request.replaces and await self._has_previous_instance(config, host, members, request.former_instance_id):
             request.needs_announcement = False
             request.learner = config.learner if directory.replaces_replica is None else directory.replaces_replica
         reply = await join(host.dialler, members, request)
@@ -194,7 +194,7 @@ class Start:
         directory.set_cluster(reply.cluster_id, node_id=reply.node_id)
         self.has_joined = True
 
-    async def _has_former_self(
+    async def _has_previous_instance(
         self, config: NodeConfig, host: Host, members: Sequence[str], former_instance_id: int
     ) -> bool:
         """Return whether the node replaces a member, and so inherits its role and need not be added first.
@@ -209,7 +209,7 @@ class Start:
                 self._directory.begin_catch_up(replaces_replica=reply.replaces_replica if is_known else None)
         return self._directory.is_catching_up
 
-    async def _found(self, config: NodeConfig, host: Host, identity: Identity) -> None:
+    async def _bootstrap(self, config: NodeConfig, host: Host, identity: Identity) -> None:
         if identity.node_id == ANY_NODE_ID:
             identity = self._directory.create_identity(1, identity.instance_id)
         member = member_of(join_request(config, identity.instance_id, host.release))._replace(promote=False)

@@ -26,11 +26,11 @@ from meteora.pb.swap_pb2 import Report, Standing
 from meteora.server.swap.comparison import Comparison, lack_digests, with_digests
 from meteora.server.swap.rule import conflict, covers, has_log, have_other_keys, is_whole, name_of, voters_of
 
-CURE: Final = (
+FIX: Final = (
     "start etcd once more, write any key, stop etcd with SIGTERM on one member at a time, and then start Meteora again"
 )
 
-CURE_OF_CONFLICT: Final = "Restore one snapshot on all members, or move the wrong member/ out of its directory"
+CONFLICT_ADVICE: Final = "Restore one snapshot on all members, or move the wrong member/ out of its directory"
 
 
 class Pledge(NamedTuple):
@@ -174,7 +174,7 @@ class Agreement:
             if one.member_id == other.member_id:
                 return f"two nodes have the data of {name_of(one)}: start each member with its own data"
             if why := conflict(one, other):
-                return f"{why}. {CURE_OF_CONFLICT}"
+                return f"{why}. {CONFLICT_ADVICE}"
         return None
 
     def _loss(self, standings: Collection[Standing]) -> str | None:
@@ -185,13 +185,13 @@ class Agreement:
         if without_log := [name_of(report) for report in reports if not has_log(report)]:
             return (
                 f"etcd's log is missing or corrupt on {', '.join(without_log)}, so acknowledged writes may be "
-                f"missing. Give each node the --wal-dir that etcd had. Otherwise {CURE}"
+                f"missing. Give each node the --wal-dir that etcd had. Otherwise {FIX}"
             )
         ends = ", ".join(
             f"{name_of(each)} has applied {each.applied_index} of {max(each.last_change.index, each.applied_index)}"
             for each in sorted(reports, key=name_of)
         )
-        return f"etcd was not stopped cleanly, and its databases may lack acknowledged writes ({ends}): {CURE}"
+        return f"etcd was not stopped cleanly, and its databases may lack acknowledged writes ({ends}): {FIX}"
 
     def _silent(self, reports: Collection[Report]) -> set[int]:
         newest = max(reports, key=lambda report: report.applied_index)
@@ -221,15 +221,18 @@ class Agreement:
     def _doubt(self, comparison: Comparison, reports: Collection[Report]) -> Wait:
         """Wait for the voters that could confirm a database. Refuse to migrate if all have responded."""
         if cause := comparison.tie or "; ".join(comparison.outvoted.values()):
-            cure = "start etcd again, and replace the member whose data is wrong, as meteora check-etcd shows"
+            fix = "start etcd again, and replace the member whose data is wrong, as meteora check-etcd shows"
         elif earlier := ", ".join(name_of(each) for each in reports if not each.HasField("digests")):
-            cause, cure = f"an earlier release runs on {earlier}", "run the same release on all members"
+            cause, fix = f"an earlier release runs on {earlier}", "run the same release on all members"
         else:
-            cause, cure = "etcd has compacted the revisions at which a quorum could compare its data", CURE
+            cause, fix = (
+                "etcd has compacted the revisions at which a quorum could compare its data",
+                FIX,
+            )
         silent = ", ".join(map(self._name, sorted(self._silent(reports))))
         if not silent:
-            self._refuse(f"{cause}: {cure}")
-        return Wait(f"{cause}: start Meteora on {silent}. If you can't, {cure}")
+            self._refuse(f"{cause}: {fix}")
+        return Wait(f"{cause}: start Meteora on {silent}. If you can't, {fix}")
 
     def _choose(self, standings: Collection[Standing], sources: Collection[Report], *, is_patient: bool) -> Act | Wait:
         """Return the next step. `sources` are the reports of the complete and confirmed databases."""
@@ -251,7 +254,7 @@ class Agreement:
         best = max(sources, key=_rank, default=None)
         silent = ", ".join(map(self._name, sorted(self._silent(reports))))
         if best is None:
-            return Wait(f"start Meteora on {silent or 'the others'}, which may have more writes. If you can't, {CURE}")
+            return Wait(f"start Meteora on {silent or 'the others'}, which may have more writes. If you can't, {FIX}")
         if best is not self._report or (silent and is_patient):
             return Wait(f"{name_of(best)} is about to convert its data")
         own.ballot = self._draw()

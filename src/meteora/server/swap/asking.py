@@ -8,7 +8,7 @@ import grpc
 
 from meteora.pb import peer_pb2
 from meteora.pb.swap_pb2 import Standing
-from meteora.server.membership.finding import asking_by
+from meteora.server.membership.finding import meet_client
 from meteora.server.membership.founding import Newcomer
 from meteora.server.swap.reach import Reach
 from meteora.transport.dialler import Dialler
@@ -46,7 +46,7 @@ async def ask_all(
 ) -> dict[str, peer_pb2.MeetReply]:
     """Poll each address once, and return the responses. A member that still runs etcd does not respond."""
     ask, request, places = (
-        asking_by(dialler),
+        meet_client(dialler),
         peer_pb2.MeetReq(is_swapping=True, revisions=revisions),
         sorted(addresses),
     )

@@ -15,7 +15,7 @@ from meteora.offline.etcd.survey import Survey
 from meteora.pb.etcd import rpc_pb2
 from meteora.pb.swap_pb2 import Member, Report, Standing
 from meteora.server.access.administration import MAX_NAMES, MAX_PERMISSIONS
-from meteora.server.swap.agreement import CURE_OF_CONFLICT
+from meteora.server.swap.agreement import CONFLICT_ADVICE
 from meteora.server.swap.comparison import Comparison, has_revision, with_digests
 from meteora.server.swap.reach import stale_url_obstacle, why_closed
 from meteora.server.swap.rule import conflict, name_of
@@ -125,7 +125,7 @@ def _compare(forecast: Forecast, surveyed: _Surveyed) -> None:
     forecast.facts += [f"{name_of(each)}: hash {each.digests.keys:x} at revision {each.revision}" for each in stopped]
     conflicts = (conflict(*pair) for group in (reports, stopped) for pair in combinations(group, 2))
     if why := next(filter(None, conflicts), None):
-        forecast.obstacles.append(f"{why}. {CURE_OF_CONFLICT}")
+        forecast.obstacles.append(f"{why}. {CONFLICT_ADVICE}")
         return
     comparison = Comparison(
         [with_digests(Standing(report=each), survey.keys_at, revisions) for each, survey in surveyed]

@@ -35,11 +35,11 @@ from meteora.offline.restore import convert_etcd
 from meteora.pb.peer_pb2 import JoinReply, JoinReq
 from meteora.pb.swap_pb2 import Note, Report
 from meteora.server.background import cancel
-from meteora.server.membership.joining import ATTEMPT_SECONDS, Troubles, join, join_request
+from meteora.server.membership.joining import ATTEMPT_SECONDS, JoinFailureLog, join, join_request
 from meteora.server.membership.records import member_of
 from meteora.server.start.disk import NodeDisk
 from meteora.server.start.host import Reception
-from meteora.server.swap.agreement import CURE, Act, Agreement, Join, Pledge, Wait
+from meteora.server.swap.agreement import FIX, Act, Agreement, Join, Pledge, Wait
 from meteora.server.swap.asking import Swapper, ask_all
 from meteora.server.swap.note import read_note, write_note
 from meteora.server.swap.reach import Reach
@@ -63,7 +63,7 @@ CROSS_CHECK_SECONDS: Final = 20.0
 revisions, and may reveal corruption in them.
 """
 
-FAREWELL_SECONDS: Final = 10.0
+REFUSAL_GRACE_SECONDS: Final = 10.0
 """Maximum seconds that a node keeps responding after it refuses to migrate, so that its peers detect the cause too."""
 
 PROGRESS_SECONDS: Final = 5.0
@@ -90,7 +90,7 @@ class Move:
     async def run(self, reception: Reception) -> Note:
         """Bootstrap or join the new cluster, and return the migration state. Raises a `MeteoraError` or `OSError`."""
         try:
-            self._bar()
+            self._block_etcd()
             report, survey = await self._read_report()
             agreement = self._agreement(report, survey)
             reach = Reach(self._config, report)
@@ -101,25 +101,27 @@ class Move:
                 finally:
                     await cancel(checking)
         except BaseException:
-            self._lift_bar()
+            self._unblock_etcd()
             raise
         return self._note
 
-    def _bar(self) -> None:
+    def _block_etcd(self) -> None:
         self._directory.lock.ensure_held()
         # Without the guard file, etcd may have run since the migration state was written.
-        is_resumed = etcd_files.is_barred(self._root) and 0 != self._note.instance_id == self._directory.instance_id
+        is_resumed = (
+            etcd_files.has_guard_file(self._root) and 0 != self._note.instance_id == self._directory.instance_id
+        )
         if not is_resumed:
             self._note = Note(aside=f"etcd-{datetime.now(UTC):%Y%m%d-%H%M%S}")
             (self._directory.path / SWAP).unlink(missing_ok=True)
             sync_directory(self._directory.path)
             etcd_files.disown(self._root)
-        etcd_files.bar(self._root, self._config.etcd_log_directory, self._directory.lock.layout)
+        etcd_files.write_guard_file(self._root, self._config.etcd_log_directory, self._directory.lock.layout)
         self._directory.discard_state()
         if not is_resumed:
             self._store(instance_id=self._directory.create_identity(self._config.node_id, _draw()).instance_id)
 
-    def _lift_bar(self) -> None:
+    def _unblock_etcd(self) -> None:
         if self._directory.lock.is_lost():
             return  # member/ may have been replaced.
         if self._directory.cluster_id or self._note.pledge or self._note.is_joining:
@@ -127,7 +129,7 @@ class Move:
             return
         (self._directory.path / SWAP).unlink(missing_ok=True)
         self._directory.discard_identity()
-        etcd_files.lift_bar(self._root, self._config.etcd_log_directory)
+        etcd_files.remove_guard_file(self._root, self._config.etcd_log_directory)
         _log.info("etcd's data is unchanged, and etcd can start")
 
     def _store(self, **changes: object) -> None:
@@ -167,7 +169,7 @@ class Move:
     async def _agree(self, agreement: Agreement, obstacles: Sequence[str], reach: Reach) -> None:
         """Run the agreement protocol until the node belongs to a cluster."""
         report, began_at = agreement.standing.report, time.monotonic()
-        troubles = Troubles(_log, ",".join(member.address for member in report.members))
+        troubles = JoinFailureLog(_log, ",".join(member.address for member in report.members))
         is_listed = [member.id == report.member_id for member in report.members]
         # A recently added member may not have applied its own addition.
         hints = () if any(is_listed) else self._config.peers_to_ask
@@ -185,14 +187,14 @@ class Move:
                 step = agreement.decide(replies, is_patient=is_patient, obstacle=obstacle)
             except DataDirectoryError as refusal:
                 if not obstacle:
-                    await _let_others_see(agreement, self._dialler)
+                    await _wait_for_peer_refusals(agreement, self._dialler)
                 raise DataDirectoryError(f"this node can't migrate etcd's data in {self._root}: {refusal}") from None
             if isinstance(step, Join):
                 agreement.standing.ballot, agreement.standing.is_converted = 0, False
                 await self._join(step, report)
             elif isinstance(step, Wait):
                 if waited_seconds > PROGRESS_SECONDS:
-                    troubles.tell(f"etcd runs on {reach.etcds}; {step.cause}" if reach.etcds else step.cause)
+                    troubles.log_failure(f"etcd runs on {reach.etcds}; {step.cause}" if reach.etcds else step.cause)
                 await asyncio.sleep(PAUSE_SECONDS if len(replies) > 1 else LONE_PAUSE_SECONDS)
             elif step is Act.CONVERT:
                 await self._convert(report)
@@ -200,7 +202,7 @@ class Move:
             else:
                 if agreement.is_ahead_of(replies):
                     _log.warning("no other node has the last writes, so they were not compared")
-                self._found(report)
+                self._bootstrap(report)
 
     async def _convert(self, report: Report) -> None:
         ids, address = _node_ids(report), _address_in(report, report.member_id)
@@ -224,7 +226,7 @@ class Move:
         if contents.orphans:
             _log.warning("keys with missing leases will not expire", keys=contents.orphans)
 
-    def _found(self, report: Report) -> None:
+    def _bootstrap(self, report: Report) -> None:
         self._note.origin.CopyFrom(report)
         self._store(cluster_id=_draw(), address=_address_in(report, report.member_id))
         self._directory.set_cluster(self._note.cluster_id, node_id=_node_ids(report)[report.member_id])
@@ -280,19 +282,19 @@ class Move:
 
     async def _work(self, what: str, work: Callable[[Callable[[int], None]], _Result]) -> _Result:
         """Process etcd's database in a thread and log the progress. If cancelled, abort and wait for the thread."""
-        told_at, is_cancelled = time.monotonic(), False
+        reported_at, is_cancelled = time.monotonic(), False
         size_bytes = (self._root / etcd_files.DATABASE).stat().st_size
 
-        def tell(done_bytes: int) -> None:
-            nonlocal told_at
+        def on_progress(done_bytes: int) -> None:
+            nonlocal reported_at
             if is_cancelled:
                 raise Abandoned
-            if time.monotonic() - told_at >= PROGRESS_SECONDS:
-                told_at = time.monotonic()
+            if time.monotonic() - reported_at >= PROGRESS_SECONDS:
+                reported_at = time.monotonic()
                 _log.info(what, percent=100 * done_bytes // size_bytes)
 
         _log.info(what, bytes=size_bytes)
-        working = asyncio.ensure_future(asyncio.to_thread(work, tell))
+        working = asyncio.ensure_future(asyncio.to_thread(work, on_progress))
         try:
             return await asyncio.shield(working)
         finally:
@@ -303,14 +305,14 @@ class Move:
 def missing_log_obstacle(directory: Path) -> str:
     """Return the blocker message for a member whose etcd log can't be read."""
     return (
-        f"etcd's log in {directory} is missing or corrupt. Give this node the --wal-dir that etcd had. Otherwise {CURE}"
+        f"etcd's log in {directory} is missing or corrupt. Give this node the --wal-dir that etcd had. Otherwise {FIX}"
     )
 
 
-async def _let_others_see(agreement: Agreement, dialler: Dialler) -> None:
-    """Wait up to `FAREWELL_SECONDS` until every peer has also refused to migrate or is unreachable."""
+async def _wait_for_peer_refusals(agreement: Agreement, dialler: Dialler) -> None:
+    """Wait up to `REFUSAL_GRACE_SECONDS` until every peer has also refused to migrate or is unreachable."""
     with suppress(TimeoutError):
-        async with asyncio.timeout(FAREWELL_SECONDS):
+        async with asyncio.timeout(REFUSAL_GRACE_SECONDS):
             while True:
                 replies = (await ask_all(dialler, agreement.addresses)).values()
                 if all(reply.standing.is_refusing for reply in replies if reply.HasField("standing")):

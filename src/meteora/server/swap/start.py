@@ -22,7 +22,7 @@ from meteora.errors import BackupDamaged, DataDirectoryError
 from meteora.node import Node
 from meteora.observability.logs import get_logger
 from meteora.pb.swap_pb2 import Report
-from meteora.server.membership.joining import Troubles
+from meteora.server.membership.joining import JoinFailureLog
 from meteora.server.start.disk import NodeDisk
 from meteora.server.start.host import Host
 from meteora.server.swap.moving import PAUSE_SECONDS, PROGRESS_SECONDS, Move, placed
@@ -64,14 +64,14 @@ class Swap:
         return self._note.origin if 0 != self._directory.cluster_id == self._note.cluster_id else None
 
     @property
-    def is_under_way(self) -> bool:
+    def is_in_progress(self) -> bool:
         """Whether the node is a member of the new cluster but must not serve yet."""
         is_own = self._note.instance_id == self._directory.instance_id
         return self.origin is not None and is_own and not self._note.is_complete
 
     def amended(self, config: NodeConfig) -> NodeConfig:
         """Return the configuration, with the addresses from etcd's data while the migration is in progress."""
-        return placed(config, self._note.origin, self._note.address) if self.is_under_way else config
+        return placed(config, self._note.origin, self._note.address) if self.is_in_progress else config
 
     async def run(self, config: NodeConfig, host: Host) -> None:
         """Bootstrap or join the new cluster. May raise any `MeteoraError`."""
@@ -84,7 +84,11 @@ class Swap:
         layout, log = self._directory.lock.layout, config.etcd_log_directory
         self._directory.lock.ensure_held()
         with self._directory_errors():
-            if self.is_under_way and etcd_files.is_barred(self._root) and not etcd_files.is_taken_over(self._root):
+            if (
+                self.is_in_progress
+                and etcd_files.has_guard_file(self._root)
+                and not etcd_files.is_taken_over(self._root)
+            ):
                 aside = (self._root / etcd_files.MEMBER if layout == NESTED else self._root) / self._note.aside
                 etcd_files.set_etcd_aside(self._root, aside)
                 _log.info("etcd's files set aside", moved_to=aside)
@@ -99,16 +103,16 @@ class Swap:
 
     async def wait_for_majority(self, node: Node) -> None:
         """Wait until the migration is complete, or until the node fails or is removed."""
-        if not self.is_under_way:
+        if not self.is_in_progress:
             return
-        troubles, began_at = Troubles(_log, self._note.address), time.monotonic()
+        troubles, began_at = JoinFailureLog(_log, self._note.address), time.monotonic()
         while not _has_majority(node):
             if node.failed.done():
                 node.failed.result()
             if node.removed.done():
                 return
             if time.monotonic() - began_at > PROGRESS_SECONDS:
-                troubles.tell("waiting for a quorum to copy the data")
+                troubles.log_failure("waiting for a quorum to copy the data")
             await asyncio.sleep(PAUSE_SECONDS)
         self._note.is_complete = True
         with self._directory_errors():

@@ -5,7 +5,7 @@ from typing import Final
 from meteora.node import Node
 from meteora.transport.outgoing import GrpcTransport
 
-PATIENCE_LOOKS: Final = 2
+MAX_MISSED_CHECKS: Final = 2
 """Failed checks before a member counts as unresponsive. A new leader needs time to receive its first responses."""
 
 
@@ -24,11 +24,11 @@ class MemberWatch:
         self._missed = {member: missed for member, missed in self._missed.items() if member in others}
         for member in sorted(others):
             if self._answers(member):
-                if self._missed.pop(member, 0) >= PATIENCE_LOOKS:
+                if self._missed.pop(member, 0) >= MAX_MISSED_CHECKS:
                     self._node.events.note(f"node {member} is responding again")
                 continue
             self._missed[member] = self._missed.get(member, 0) + 1
-            if self._missed[member] == PATIENCE_LOOKS:
+            if self._missed[member] == MAX_MISSED_CHECKS:
                 self._node.events.note(f"node {member} is not responding")
 
     def _answers(self, member: int) -> bool:

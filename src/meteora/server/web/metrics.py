@@ -217,7 +217,7 @@ def _handshakes(port: str, counters: TlsCounters) -> Iterator[Sample]:
 def _pressure(port: str, server: RpcServer) -> Iterator[Sample]:
     pressure = server.pressure
     yield metrics.HTTP_HELD_BYTES, (port,), pressure.held_bytes
-    yield metrics.HTTP_REQUESTS_UNDER_WAY, (port,), pressure.requests
+    yield metrics.HTTP_REQUESTS_IN_FLIGHT, (port,), pressure.requests
     yield metrics.HTTP_REFUSED_CONNECTIONS, (port,), pressure.refused_connections
     yield metrics.HTTP_REFUSED_REQUESTS, (port,), pressure.refused_requests
     yield metrics.HTTP_GIVEN_UP, (port,), pressure.given_up

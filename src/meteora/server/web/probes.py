@@ -140,7 +140,7 @@ class Probes:
         )
 
 
-def add_probes_of_swap(application: WebApplication) -> None:
+def add_migration_probes(application: WebApplication) -> None:
     """Register the probes for an in-place migration, during which the node is live but not ready."""
 
     async def alive() -> str:

@@ -11,7 +11,7 @@ from meteora.server.ports import Ports
 from meteora.server.services.etcd.routes import ROUTES
 from meteora.server.web.metrics import NodeMetrics
 from meteora.server.web.peer_statuses import PeerStatuses
-from meteora.server.web.probes import Probes, add_probes_of_swap
+from meteora.server.web.probes import Probes, add_migration_probes
 from meteora.server.web.recent import RecentWork
 from meteora.server.web.status_page import StatusPage
 from meteora.transport.dialler import Dialler
@@ -22,10 +22,10 @@ IGNORED_BODY_BYTES = 64 << 10
 """Maximum request body in bytes on `--metrics-address`. Bodies are ignored, but some probes send one."""
 
 
-def site_of_swap() -> WebApplication:
+def migration_site() -> WebApplication:
     """Return the web application that serves probes during an in-place migration."""
     application = WebApplication(IGNORED_BODY_BYTES)
-    add_probes_of_swap(application)
+    add_migration_probes(application)
     return application
 
 

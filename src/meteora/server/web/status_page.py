@@ -61,9 +61,9 @@ class StatusPage:
         self._transport = transport
         self._recent = recent
         self._peers = peers
-        self._looking: asyncio.Task[bytes] | None = None
+        self._collecting: asyncio.Task[bytes] | None = None
         """The latest status collection, shared by all requests within `FRESH_SECONDS`."""
-        self._looked_at = 0.0
+        self._checked_at = 0.0
         self._watch = MemberWatch(node, transport)
         self._census = Census(node)
 
@@ -75,9 +75,9 @@ class StatusPage:
 
     async def stop(self) -> None:
         """Cancel pending work and close the peer channels."""
-        if self._looking is not None:
-            self._looking.cancel()
-            await asyncio.wait([self._looking])
+        if self._collecting is not None:
+            self._collecting.cancel()
+            await asyncio.wait([self._collecting])
         await self._census.stop()
         await self._peers.close()
 
@@ -91,17 +91,17 @@ class StatusPage:
 
     async def _serve(self, _: Request) -> Response:
         now = asyncio.get_running_loop().time()
-        looking = self._looking
-        if looking is None or (looking.done() and (now - self._looked_at > FRESH_SECONDS or _has_failed(looking))):
-            self._looked_at = now
-            looking = self._looking = asyncio.create_task(self._look())
+        looking = self._collecting
+        if looking is None or (looking.done() and (now - self._checked_at > FRESH_SECONDS or _has_failed(looking))):
+            self._checked_at = now
+            looking = self._collecting = asyncio.create_task(self._collect())
         # A client that disconnects must not cancel the shared collection.
         body = await asyncio.shield(looking)
         return Response(200, [(b"content-type", b"application/json"), (b"cache-control", b"no-store"), *_SAFE], body)
 
     # Content
 
-    async def _look(self) -> bytes:
+    async def _collect(self) -> bytes:
         await self._census.refresh()
         # Use the links' addresses, which are newer than the member records if a peer has moved.
         members, links = self._node.members.by_id, self._transport.links

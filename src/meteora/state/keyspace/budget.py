@@ -7,7 +7,7 @@ from meteora.errors import TooCostly
 
 DEFAULT_BUFFERED_BYTES: Final = NodeConfig().max_buffered_bytes
 
-WHOLE_SHARE: Final = 4
+UNCHUNKED_DIVISOR: Final = 4
 """Divisor of the limit for a response that is not streamed in chunks, because the node copies such a response."""
 
 
@@ -16,7 +16,7 @@ class Budget:
 
     def __init__(self, buffered_bytes: int, *, is_whole: bool = False) -> None:
         """Derive the budget from `--max-buffered-bytes`, because the node could not send a larger response."""
-        self._max_bytes = buffered_bytes // WHOLE_SHARE if is_whole else buffered_bytes
+        self._max_bytes = buffered_bytes // UNCHUNKED_DIVISOR if is_whole else buffered_bytes
         self._bytes = 0
 
     def spend(self, count: int) -> None:

@@ -160,7 +160,7 @@ class Keyspace:
             apart_bytes = apart_bytes_of(value)
             new = Version(mod_revision, create_revision, version, 0, lease, apart_bytes).encode(value)
             if apart_bytes:
-                self._put_apart(mod_revision, key, value)
+                self._put_large_value(mod_revision, key, value)
             if lease:
                 self.leases.attach(key, lease)
             self._batch.put(latest_key(key), new)
@@ -215,7 +215,7 @@ class Keyspace:
         self.puts += 1
         new = next_version(old, self.revision, lease, value)
         if not is_inline(new):
-            self._put_apart(self.revision, key, value)
+            self._put_large_value(self.revision, key, value)
         old_lease = 0 if old is None else lease_of(old)
         if old_lease != lease:
             if old_lease:
@@ -227,7 +227,7 @@ class Keyspace:
         self._record(key, old, new)
         return old
 
-    def _put_apart(self, revision: int, key: bytes, value: bytes) -> None:
+    def _put_large_value(self, revision: int, key: bytes, value: bytes) -> None:
         record_key = large_key(revision, key)
         self._batch.put(record_key, value)
         self.versions.unwritten_values[record_key] = value

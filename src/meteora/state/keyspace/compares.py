@@ -51,7 +51,7 @@ class Compares:
             if compare.target is not Target.COUNT and not self._holds(compare, key, record):
                 return False
         if compare.target is Target.COUNT:
-            return _stands(compare.relation, self._keys - before, compare.number)
+            return _satisfies(compare.relation, self._keys - before, compare.number)
         return self._keys > before or self._holds(compare, compare.key, None)
 
     def count_value(self, record: bytes | None) -> None:
@@ -64,7 +64,7 @@ class Compares:
         if compare.target is Target.VALUE:
             self.count_value(record)
         elif compare.target is Target.LAST_CHANGE and record is None:
-            return _stands(compare.relation, self._last_deletion(key, compare.number), compare.number)
+            return _satisfies(compare.relation, self._last_deletion(key, compare.number), compare.number)
         return not self.is_exceeded and _holds(compare, key, record, self._versions)
 
     def _last_deletion(self, key: bytes, given: int) -> int:
@@ -83,7 +83,7 @@ def _holds(compare: Compare, key: bytes, record: bytes | None, versions: LatestV
     if compare.target is Target.VALUE:
         return record is not None and _value_holds(compare, key, record, versions)
     if record is None:
-        return _stands(compare.relation, 0, compare.number)
+        return _satisfies(compare.relation, 0, compare.number)
     version = decode_version(record)
     match compare.target:
         case Target.VERSION:
@@ -98,17 +98,17 @@ def _holds(compare: Compare, key: bytes, record: bytes | None, versions: LatestV
             number = 1
         case _:
             assert_never(compare.target)
-    return _stands(compare.relation, number, compare.number)
+    return _satisfies(compare.relation, number, compare.number)
 
 
 def _value_holds(compare: Compare, key: bytes, record: bytes, versions: LatestVersions) -> bool:
     is_other_length = decode_version(record).apart_bytes not in {0, len(compare.value)}
     if is_other_length and compare.relation in {Relation.EQUAL, Relation.NOT_EQUAL}:
         return compare.relation is Relation.NOT_EQUAL
-    return _stands(compare.relation, versions.value(key, record), compare.value)
+    return _satisfies(compare.relation, versions.value(key, record), compare.value)
 
 
-def _stands(relation: Relation, found: int | bytes, given: int | bytes) -> bool:
+def _satisfies(relation: Relation, found: int | bytes, given: int | bytes) -> bool:
     match relation:
         case Relation.EQUAL:
             return found == given

@@ -23,10 +23,10 @@ MAX_COUNTS: Final = 1_000
 MAX_BOUNDS_BYTES: Final = 1_024
 """Maximum combined bytes of a cached range's bounds. Longer bounds are not worth the memory."""
 
-KEYS_IN_CHANGE: Final = 4
+KEYS_PER_CHANGE: Final = 4
 """Number of keys that can be counted in the time needed to read one change."""
 
-FIRST_PASSED_KEYS: Final = 2_048
+INITIAL_SCAN_KEYS: Final = 2_048
 """Keys to count from an earlier start key before checking whether the requested range is cheaper to count."""
 
 
@@ -61,11 +61,11 @@ class Counts:
             count = None if known is None else self._counts[known]
         if known is not None and count is not None:
             if page is None:
-                count = _moved(view, revisions, wanted, known.revision, count)
+                count = _count_from_revision(view, revisions, wanted, known.revision, count)
             elif page.key != key:
                 count = _rest(view, page.key, wanted, past, count)
         if count is None and past:
-            count = _moved(view, revisions, wanted, revisions.latest, count_keys(view, key, end, 0))
+            count = _count_from_revision(view, revisions, wanted, revisions.latest, count_keys(view, key, end, 0))
         if count is None:
             count = count_keys(view, key, end, past)
         self.add(revisions, wanted, count)
@@ -100,7 +100,7 @@ def _rest(view: View, first_key: bytes, wanted: RangeAt, past: int, count: int) 
     def keys_in(key: bytes, end: bytes, limit: int) -> int:
         return sum([len(page) for page in pages_of(view, key, end, past, frozenset(), limit=limit)])
 
-    limit = FIRST_PASSED_KEYS
+    limit = INITIAL_SCAN_KEYS
     while (passed := keys_in(first_key, wanted.key, limit)) == limit:
         if (left := keys_in(wanted.key, wanted.end, limit)) < limit:
             return left
@@ -108,10 +108,10 @@ def _rest(view: View, first_key: bytes, wanted: RangeAt, past: int, count: int) 
     return max(count - passed, 0)
 
 
-def _moved(view: View, revisions: Revisions, wanted: RangeAt, revision: int, count: int) -> int | None:
+def _count_from_revision(view: View, revisions: Revisions, wanted: RangeAt, revision: int, count: int) -> int | None:
     """Derive a range's count from its count at another revision. Return None if that is too costly or impossible."""
     first, last = min(revision, wanted.revision), max(revision, wanted.revision)
-    left = count // KEYS_IN_CHANGE
+    left = count // KEYS_PER_CHANGE
     if first < revisions.compacted or last > revisions.latest or last - first > left:
         return None
     added = 0

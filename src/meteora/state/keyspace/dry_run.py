@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from meteora.state.keyspace.cache.versions import LatestVersions, go_on
+from meteora.state.keyspace.cache.versions import LatestVersions, no_op
 from meteora.state.keyspace.changes import refusal_of_reads
 from meteora.state.keyspace.compares import Compares
 from meteora.state.keyspace.effects import Effect, Refusal
@@ -14,7 +14,7 @@ RANGE_STEPS: Final = 200
 """Steps charged for each compared range, because its scan may skip any number of tombstones."""
 
 
-class _Seen:
+class _ViewRecords:
     """An adapter from a view to the `Records` protocol."""
 
     def __init__(self, view: QueryView, begin_range: Callable[[], None]) -> None:
@@ -32,15 +32,15 @@ class _Seen:
         return [self._view.get(key) for key in keys]
 
 
-def would_do(
+def evaluate_read_only(
     transaction: Transaction,
     view: QueryView,
     revision: int,
     compacted_revision: int,
-    begin_range: Callable[[], None] = go_on,
+    begin_range: Callable[[], None] = no_op,
 ) -> Effect | Refusal:
     """Return the result of a read-only transaction on the state in a view. Calls `begin_range` before each scan."""
-    versions = LatestVersions(_Seen(view, begin_range))
+    versions = LatestVersions(_ViewRecords(view, begin_range))
     versions.begin(Reach(transaction).keys, None)
     compares = Compares(versions, revision, compacted_revision, is_bounded=True)
     operations = taken(transaction, compares.succeeds)

@@ -129,7 +129,7 @@ def selected(changes: Iterable[Change], index: RangeIndex[Selection]) -> list[tu
     return list(shared.values())
 
 
-def long_values_bytes(changes: Iterable[Change], *, has_previous: bool) -> int:
+def large_values_bytes(changes: Iterable[Change], *, has_previous: bool) -> int:
     """Return the total bytes of large values in the events for these changes, without reading the values."""
     size_bytes = 0
     for _, new, old in changes:
@@ -215,7 +215,7 @@ def read_rest(view: View, revisions: Revisions, starts: Mapping[Selection, int])
         if len(changes) > REST_CHANGES or key_bytes > REST_BYTES:
             return None
     has_previous = any(each.has_previous for each in starts)
-    if long_values_bytes(changes, has_previous=has_previous) > REST_BYTES:
+    if large_values_bytes(changes, has_previous=has_previous) > REST_BYTES:
         return None
     return _page(view, revisions, starts, changes, step=lambda: None, max_bytes=REST_BYTES)
 

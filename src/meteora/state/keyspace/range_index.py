@@ -70,7 +70,7 @@ class RangeIndex(Generic[T]):
             if prefix in same_length:
                 found = [*(found or ()), *same_length[prefix]]
         if self._root is not None:
-            found = [*(found or ()), *_holding(self._root, key)]
+            found = [*(found or ()), *_containing(self._root, key)]
         return found or ()
 
 
@@ -168,7 +168,7 @@ def _joined(left: _Node[T] | None, right: _Node[T] | None) -> _Node[T] | None:
     return right.measured()
 
 
-def _holding(root: _Node[T], key: bytes) -> list[T]:
+def _containing(root: _Node[T], key: bytes) -> list[T]:
     found: list[T] = []
     waiting: list[_Node[T] | None] = [root]
     while waiting:

@@ -19,7 +19,7 @@ from meteora.state.keyspace.records import apart_bytes_in, latest_key, latest_ra
 from meteora.state.keyspace.store import Revisions
 from meteora.state.keyspace.views import (
     BRIEF_PAIRS,
-    BYTES_IN_STEP,
+    BYTES_PER_STEP,
     SMALL_KEYS,
     SORTED_KEYS,
     CachedView,
@@ -256,7 +256,7 @@ def _encoded(view: QueryView, page: list[Found], keys_only: bool) -> Iterator[li
         return
     sizes = [apart_bytes_in(record) for _, record in page]
     # Charge the steps first, so that a brief read aborts before it does the work.
-    view.take_steps(sum(sizes) // BYTES_IN_STEP)
+    view.take_steps(sum(sizes) // BYTES_PER_STEP)
     first = size_bytes = 0
     for end, apart_bytes in enumerate(sizes, start=1):
         size_bytes += apart_bytes

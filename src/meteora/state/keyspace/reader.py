@@ -32,10 +32,10 @@ from meteora.state.records import APPLIED_KEY, USER_PREFIX, decode_revisions, vi
 from meteora.storage.rocks import Rocks
 from meteora.storage.throttle import Abandoned
 
-ANSWERED_AT_ONCE: Final = 4_096
+CACHED_READS_PER_ITERATION: Final = 4_096
 """Maximum reads served from the caches per event loop iteration. The rest go to a thread."""
 
-ANSWERING_SECONDS = 0.005
+CACHED_READ_SLICE_SECONDS = 0.005
 """Seconds after which the remaining reads wait for the next event loop iteration."""
 
 BRIEF_STEPS: Final = 2_000
@@ -84,7 +84,7 @@ def claim_of(read: PendingRead) -> tuple[Client, int]:
     return read.client, 1
 
 
-class _Line:
+class _ReadQueue:
     """A fair queue of reads for one kind of thread work. The thread's own queue is not fair across clients."""
 
     def __init__(self, run: Callable[[list[PendingRead], Spawn], Awaitable[int]]) -> None:
@@ -111,9 +111,9 @@ class Reader:
         self._database = database
         self._shared_thread = database.add_thread("kv reads")
         self._long_thread = database.add_thread("kv long reads")
-        self._keys = _Line(self._look_up)
-        self._queries = _Line(self._run_queries)
-        self._long_queries = _Line(self._run_long)
+        self._keys = _ReadQueue(self._look_up)
+        self._queries = _ReadQueue(self._run_queries)
+        self._long_queries = _ReadQueue(self._run_long)
         self._has_progressed = False
         self._spare_bytes: Callable[[], int] = lambda: sys.maxsize
         self._has_cached = False
@@ -145,9 +145,9 @@ class Reader:
         keys: list[PendingRead] = []
         queries: list[PendingRead] = []
         left: list[PendingRead] = []
-        until = self._database.clock() + ANSWERING_SECONDS
+        until = self._database.clock() + CACHED_READ_SLICE_SECONDS
         for count, read in enumerate(reads, start=1):
-            if not (read.result.done() or (count <= ANSWERED_AT_ONCE and self._answer_from_caches(read))):
+            if not (read.result.done() or (count <= CACHED_READS_PER_ITERATION and self._answer_from_caches(read))):
                 self.running[read] = None
                 (keys if read.query is None else queries).append(read)
             if read.query is not None and count < len(reads) and self._database.clock() >= until:
@@ -222,7 +222,7 @@ class Reader:
 
     def _retry_caches(self, reads: list[PendingRead]) -> int:
         """Serve the first reads from ranges that were cached while they were queued. Return how many."""
-        until = self._database.clock() + ANSWERING_SECONDS
+        until = self._database.clock() + CACHED_READ_SLICE_SECONDS
         for count, read in enumerate(reads):
             if (count and self._database.clock() >= until) or not (
                 read.result.done() or self._answer_from_caches(read)

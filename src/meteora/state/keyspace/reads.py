@@ -540,17 +540,19 @@ def pair_of(view: View, found: Found, keys_only: bool = False) -> KeyValue:
 
 def value_of(view: Values, key: bytes, record: bytes) -> bytes:
     """Return the value of a version, whether inline or stored separately."""
-    return inline_value(record) if is_inline(record) else _long_value(view.get(value_key(key, record)), record)
+    return inline_value(record) if is_inline(record) else _large_value(view.get(value_key(key, record)), record)
 
 
 def values_of_page(view: View, page: list[Found]) -> list[bytes]:
     """Return the values of a page in order, fetching large values in one batch."""
     record_keys = [value_key(key, record) for key, record in page if not is_inline(record)]
     long_values = view.get_fixed(record_keys)[::-1] if record_keys else []
-    return [inline_value(record) if is_inline(record) else _long_value(long_values.pop(), record) for _, record in page]
+    return [
+        inline_value(record) if is_inline(record) else _large_value(long_values.pop(), record) for _, record in page
+    ]
 
 
-def _long_value(value: bytes | None, record: bytes) -> bytes:
+def _large_value(value: bytes | None, record: bytes) -> bytes:
     if value is None:
         raise Corruption(f"a value written at revision {revision_of(record)} is missing")
     return value

@@ -73,7 +73,7 @@ _DELETION: Final = struct.Struct(">BQ")
 _POSITION: Final = struct.Struct(">QI")
 _COUNT: Final = struct.Struct(">I")
 _CHANGES: Final = struct.Struct(">BQI")
-_FORM: Final = 1
+_FORMAT: Final = 1
 _APART_BYTES: Final = 5
 
 MOD_REVISION_AT: Final = 1
@@ -414,7 +414,7 @@ def check_record(record_key: bytes, record: bytes) -> bool:
 def encode_changes(parts: Sequence[bytes], history_bytes: int) -> bytes:
     """Encode a change record from a flat list of (key, new, old) triples."""
     count = len(parts)
-    return struct.pack(f">BQ{count + 1}I", _FORM, history_bytes, count, *map(len, parts)) + b"".join(parts)
+    return struct.pack(f">BQ{count + 1}I", _FORMAT, history_bytes, count, *map(len, parts)) + b"".join(parts)
 
 
 def decode_history_bytes(record: bytes) -> int:
@@ -459,7 +459,7 @@ def _lengths(record: bytes) -> tuple[int, ...]:
     if len(record) >= _CHANGES.size:
         form, _, count = _CHANGES.unpack_from(record)
         begin = _CHANGES.size + count * _COUNT.size
-        if form == _FORM and count % 3 == 0 and begin <= len(record):
+        if form == _FORMAT and count % 3 == 0 and begin <= len(record):
             lengths = struct.unpack_from(f">{count}I", record, _CHANGES.size)
             if begin + sum(lengths) == len(record):
                 return lengths

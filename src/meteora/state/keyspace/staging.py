@@ -86,7 +86,7 @@ def remove_staged(database: Rocks, new_batch: Callable[[], WriteBatch], revision
             batch = new_batch()
             batch.delete_range(first, end)
             database.write(batch)
-    _remove_kept_ahead(database, new_batch)
+    _remove_staged_legacy_values(database, new_batch)
     first = changes_key(revision + 1, 0)
     for record_key, record in database.scan(first, _end_of(first)):
         batch = new_batch()
@@ -97,7 +97,7 @@ def remove_staged(database: Rocks, new_batch: Callable[[], WriteBatch], revision
         database.write(batch)
 
 
-def _remove_kept_ahead(database: Rocks, new_batch: Callable[[], WriteBatch]) -> None:
+def _remove_staged_legacy_values(database: Rocks, new_batch: Callable[[], WriteBatch]) -> None:
     """Remove staged large values of unconverted keys, whose legacy records still hold those values."""
     next_key = database.get(UNCONVERTED_KEY)
     if next_key is None:

@@ -241,11 +241,11 @@ def _changes_of(operations: "Iterable[Operation]") -> tuple[set[bytes], list[Del
                     raise _ChangedTwiceError
                 deletes += [(each, position) for each in ranges]
     if puts and deletes:
-        _ensure_apart(puts, deletes)
+        _ensure_disjoint(puts, deletes)
     return set(puts), [each for each, _ in deletes]
 
 
-def _ensure_apart(puts: dict[bytes, int], deletes: list[tuple[Delete, int]]) -> None:
+def _ensure_disjoint(puts: dict[bytes, int], deletes: list[tuple[Delete, int]]) -> None:
     """Raise `_ChangedTwiceError` if a delete covers a key that an operation at another position puts."""
     keys = sorted(puts)
     # Adjacent keys of one operation form a run, so a range's endpoints show whether it spans several operations.

@@ -28,10 +28,10 @@ MAX_CACHED_RANGES: Final = 4
 COUNT_STEPS: Final = 100
 """Steps charged for each `step` callback from `View.count`."""
 
-READ_IN_STEP: Final = 2
+RECORDS_PER_STEP: Final = 2
 """Records per step when they are read in bulk as a page."""
 
-BYTES_IN_STEP: Final = 768
+BYTES_PER_STEP: Final = 768
 """Bytes that can be read and encoded in the time of one step."""
 
 
@@ -182,7 +182,7 @@ class DiskView:
     def get(self, key: bytes) -> bytes | None:
         """See `View.get`."""
         value = self._view.get(key)
-        self.take_steps(1 if value is None else 1 + len(value) // BYTES_IN_STEP)
+        self.take_steps(1 if value is None else 1 + len(value) // BYTES_PER_STEP)
         return value
 
     def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:
@@ -193,14 +193,14 @@ class DiskView:
     def scan(self, lower: bytes, upper: bytes, *, backwards: bool = False) -> Iterator[tuple[bytes, bytes]]:
         """See `View.scan`."""
         for pair in self._view.scan(lower, upper, backwards=backwards):
-            self.take_steps(1 + len(pair[1]) // BYTES_IN_STEP)
+            self.take_steps(1 + len(pair[1]) // BYTES_PER_STEP)
             yield pair
 
     def page(self, lower: bytes, upper: bytes, count: int) -> list[tuple[bytes, bytes]]:
         """See `View.page`."""
         found = self._view.page(lower, upper, count)
         size_bytes = sum([len(record) for _, record in found])
-        self.take_steps(max(1, len(found) // READ_IN_STEP, size_bytes // BYTES_IN_STEP))
+        self.take_steps(max(1, len(found) // RECORDS_PER_STEP, size_bytes // BYTES_PER_STEP))
         return found
 
     def count(self, lower: bytes, upper: bytes, _: Callable[[], None] = lambda: None) -> int:

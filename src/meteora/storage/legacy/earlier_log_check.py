@@ -20,48 +20,48 @@ from meteora.storage.legacy.raft_records import (
 )
 from meteora.storage.log_frames import LogState
 from meteora.storage.rocks import RAFT_LOG
-from meteora.storage.salvage import Salvage, Tell, salvaged
+from meteora.storage.salvage import ReportProblem, Salvage, salvaged
 
 
-def check_earlier_log(path: Path, tell: Tell) -> FoundLog:
+def check_earlier_log(path: Path, on_problem: ReportProblem) -> FoundLog:
     """Report any problems in the log database at `path`, and return its readable content."""
     found = FoundLog()
-    with salvaged(path, RAFT_LOG, tell) as database:
+    with salvaged(path, RAFT_LOG, on_problem) as database:
         if database is not None:
-            _Check(path, database, tell, found).run()
+            _Check(path, database, on_problem, found).run()
     return found
 
 
 class _Check:
     """One pass over a log."""
 
-    def __init__(self, path: Path, database: Salvage, tell: Tell, found: FoundLog) -> None:
+    def __init__(self, path: Path, database: Salvage, on_problem: ReportProblem, found: FoundLog) -> None:
         self._path = path
         self._database = database
-        self._tell = tell
+        self._on_problem = on_problem
         self._found = found
         self._write_number = 0
         self._newest = (0, 0)
         """Index of the last entry read, and term of the last intact entry."""
 
-    def _wrong(self, what: str) -> None:
-        self._tell(f"{self._path}: {what}")
+    def _report_problem(self, what: str) -> None:
+        self._on_problem(f"{self._path}: {what}")
 
     def run(self) -> None:
         try:
             self._write_number, self._found.state = decode_log_state(self._database.get(LOG_STATE_KEY))
         except MalformedRecord as error:
-            self._wrong(str(error))
+            self._report_problem(str(error))
         if self._found.state is not None:
             self._newest = self._found.state.base
         for key, record in self._database.pairs():
             try:
                 self._take(key, record)
             except (MalformedRecord, CorruptEntry) as error:
-                self._wrong(f"{_place(key)}: {error}")
+                self._report_problem(f"{_place(key)}: {error}")
         if self._found.state is not None:
             self._check_ends(self._found.state)
-            check_watermark(self._path, self._write_number, self._tell)
+            check_watermark(self._path, self._write_number, self._on_problem)
 
     def _take(self, key: bytes, record: bytes) -> None:
         if key[:1] == b"e":
@@ -78,7 +78,9 @@ class _Check:
         newest_index, newest_term = self._newest
         is_next = index == newest_index + 1 or found.state is None
         if not is_next and not self._database.has_gaps:
-            self._wrong(f"entry {newest_index} is followed by entry {index}: the entries in between are missing")
+            self._report_problem(
+                f"entry {newest_index} is followed by entry {index}: the entries in between are missing"
+            )
         self._newest = (index, newest_term)
         entry = decode_entry(record)
         if entry.index != index:
@@ -91,11 +93,13 @@ class _Check:
     def _check_ends(self, state: LogState) -> None:
         newest_index, newest_term = self._newest
         if newest_index != state.last_index and not self._database.has_gaps:
-            self._wrong(f"the log ends at {newest_index}, but its latest write recorded {state.last_index}")
+            self._report_problem(f"the log ends at {newest_index}, but its latest write recorded {state.last_index}")
         if state.hard_state.commit > state.last_index:
-            self._wrong(f"entry {state.hard_state.commit} was committed, but the log ends at {state.last_index}")
+            self._report_problem(
+                f"entry {state.hard_state.commit} was committed, but the log ends at {state.last_index}"
+            )
         if newest_term > state.hard_state.term:
-            self._wrong(f"the log ends in term {newest_term}, but the current term is {state.hard_state.term}")
+            self._report_problem(f"the log ends in term {newest_term}, but the current term is {state.hard_state.term}")
 
 
 def _place(key: bytes) -> str:

@@ -10,7 +10,7 @@ The steps, and the effect of a crash after each:
 
 Write numbering continues from the database, so the watermark is valid throughout.
 
-`move_log_back` does the reverse. It builds a database in a staging directory, moves its files up with CURRENT last, and
+`downgrade_log` does the reverse. It builds a database in a staging directory, moves its files up with CURRENT last, and
 finally updates the identity. A node that starts before that migrates the log to segments again.
 """
 
@@ -45,7 +45,7 @@ from meteora.storage.segments import Segments
 from meteora.storage.snapshot_files import remove
 from meteora.storage.watermark import read_watermark
 
-_WORKSHOP: Final = "unfinished-database"
+_STAGING: Final = "unfinished-database"
 
 _BATCH_BYTES: Final = 1024 * 1024
 """Target bytes per write. The entry that reaches this size is the last in its write."""
@@ -87,14 +87,14 @@ def migrate_log(directory: DataDirectory) -> bool:
     return has_database
 
 
-def move_log_back(directory: DataDirectory) -> None:
+def downgrade_log(directory: DataDirectory) -> None:
     """Convert a data directory's log to the format of release 0.2.0.
 
     Blocks. Raises `Corruption` if the log is corrupt, `DiskFull` or `DiskFailure`. An error loses no data.
     """
     path = directory.raft_path
     if not is_database(path):
-        staging = path / _WORKSHOP
+        staging = path / _STAGING
         _remove_database(path)
         try:
             _copy_back(path, staging)
@@ -220,7 +220,7 @@ def _entries(path: Path, database: Rocks, state: LogState) -> Iterator[Entry]:
 
 
 def _remove_database(path: Path) -> None:
-    remove(path / _WORKSHOP)
+    remove(path / _STAGING)
     with disk_errors(path):
         for pattern in _DATABASE_FILES:
             for file in path.glob(pattern):

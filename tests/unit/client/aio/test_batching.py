@@ -150,7 +150,7 @@ def test_a_full_batch_goes_out_although_others_are_under_way_but_not_more_than_s
 ) -> None:
     # So few that they are asked for at once, and alike however long that takes.
     monkeypatch.setattr(batching, "MAX_WRITES", 2)
-    monkeypatch.setattr(batching, "LIKE_TIMEOUTS_SECONDS", PATIENT_SECONDS)
+    monkeypatch.setattr(batching, "MAX_DEADLINE_SPREAD_SECONDS", PATIENT_SECONDS)
 
     async def scenario(client: AsyncClient) -> None:
         node.gate.clear()
@@ -298,7 +298,7 @@ def test_batch_with_unknown_outcome_is_sent_again_as_retries(node: BatchRemote) 
 
 
 def test_retries_share_a_batch(node: BatchRemote, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(batching, "LIKE_TIMEOUTS_SECONDS", 2 * PATIENT_SECONDS)
+    monkeypatch.setattr(batching, "MAX_DEADLINE_SPREAD_SECONDS", 2 * PATIENT_SECONDS)
     monkeypatch.setattr(attempts, "FIRST_PAUSE_SECONDS", 0.0)
 
     async def scenario(client: AsyncClient) -> None:
@@ -310,7 +310,7 @@ def test_retries_share_a_batch(node: BatchRemote, monkeypatch: pytest.MonkeyPatc
 
 
 def test_requests_are_batched_without_a_known_leader(node: BatchRemote, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(batching, "LIKE_TIMEOUTS_SECONDS", 2 * PATIENT_SECONDS)
+    monkeypatch.setattr(batching, "MAX_DEADLINE_SPREAD_SECONDS", 2 * PATIENT_SECONDS)
     node.leader_id = 0
 
     async def scenario(client: AsyncClient) -> None:

@@ -10,7 +10,7 @@ from meteora.rpc.wire.status import StatusCode
 
 
 @pytest.mark.parametrize(
-    ("write", "condition", "is_harmless"),
+    ("write", "condition", "is_idempotent"),
     [
         (Put("a", ""), Condition("a", revision=7), True),
         (Delete("a"), Condition("a", revision=7), True),
@@ -21,14 +21,14 @@ from meteora.rpc.wire.status import StatusCode
         (Delete("a"), Condition("a", created=0), False),
     ],
 )
-def test_only_a_write_that_ends_its_condition_is_harmless(write, condition, is_harmless):
-    assert TRANSACTION.is_harmless(transaction_of([write], [condition])) == is_harmless
+def test_only_a_write_that_ends_its_condition_is_harmless(write, condition, is_idempotent):
+    assert TRANSACTION.is_idempotent(transaction_of([write], [condition])) == is_idempotent
 
 
 def test_transaction_that_writes_on_failure_is_not_harmless():
     transaction = transaction_of([Put("a", "")], [Condition("a", revision=7)])
     transaction.failure.append(Put("b", "").to_message())
-    assert not TRANSACTION.is_harmless(transaction)
+    assert not TRANSACTION.is_idempotent(transaction)
 
 
 @pytest.mark.parametrize(

@@ -2,14 +2,14 @@
 
 import pytest
 
-from meteora.client.core.exports import ensure_heeded, included_leased
+from meteora.client.core.exports import ensure_options_honored, included_leased
 from meteora.client.errors import NotSupported
 from meteora.pb.maintenance_pb2 import ExportPart, ExportReq
 
 
 def test_node_that_ignores_without_leased_is_refused() -> None:
     with pytest.raises(NotSupported, match="earlier release"):
-        ensure_heeded(ExportReq(without_leased=True), ExportPart())
+        ensure_options_honored(ExportReq(without_leased=True), ExportPart())
 
 
 def test_node_that_does_not_count_gives_no_number() -> None:

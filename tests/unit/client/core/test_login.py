@@ -19,7 +19,7 @@ def test_without_a_token_nothing_is_said(login: Login) -> None:
 
 
 def test_a_token_goes_with_each_request(login: Login) -> None:
-    assert login.took(auth_pb2.AuthenticateReply(token="t"), login.token) is None
+    assert login.handle_result(auth_pb2.AuthenticateReply(token="t"), login.token) is None
     assert login.metadata == (("authorization", "Bearer t"),)
 
 
@@ -31,24 +31,27 @@ def test_only_a_caller_that_is_not_known_is_asked_to_log_in(login: Login) -> Non
 
 
 def test_a_login_that_fails_ends_the_token(login: Login) -> None:
-    login.took(auth_pb2.AuthenticateReply(token="t"), login.token)
-    assert login.took(UNKNOWN_CALLER, login.token) is UNKNOWN_CALLER
+    login.handle_result(auth_pb2.AuthenticateReply(token="t"), login.token)
+    assert login.handle_result(UNKNOWN_CALLER, login.token) is UNKNOWN_CALLER
     assert login.metadata is None
 
 
 def test_a_login_that_fails_spares_the_token_from_another_node(login: Login) -> None:
-    login.took(auth_pb2.AuthenticateReply(token="new"), "old")
-    login.took(Failure(AttemptOutcome.UNKNOWN, "no answer in time"), "old")
+    login.handle_result(auth_pb2.AuthenticateReply(token="new"), "old")
+    login.handle_result(Failure(AttemptOutcome.UNKNOWN, "no answer in time"), "old")
     assert login.token == "new"
 
 
 def test_a_login_without_an_answer_leaves_no_request_in_doubt(login: Login) -> None:
-    failure = login.took(Failure(AttemptOutcome.UNKNOWN, "no answer in time"), login.token)
+    failure = login.handle_result(Failure(AttemptOutcome.UNKNOWN, "no answer in time"), login.token)
     assert failure == Failure(AttemptOutcome.NOT_APPLIED, "can't log in: no answer in time")
 
 
 def test_where_users_are_not_enabled_any_more_no_token_is_needed(login: Login) -> None:
-    assert login.took(Failure(AttemptOutcome.REFUSED, "users are not enabled", ChangeRefused), login.token) is None
+    assert (
+        login.handle_result(Failure(AttemptOutcome.REFUSED, "users are not enabled", ChangeRefused), login.token)
+        is None
+    )
     assert login.metadata is None
 
 

@@ -7,7 +7,7 @@ import pytest
 from meteora.client.core.etcd_methods import RANGE
 from meteora.client.core.login import NO_LOGIN
 from meteora.client.core.methods import GET, NODE_STATUS, PUT, SERIALIZABLE_GET
-from meteora.client.core.outcome import AttemptOutcome, Failure, not_connected, of_other_cluster
+from meteora.client.core.outcome import AttemptOutcome, Failure, not_connected, other_cluster_failure
 from meteora.client.core.retry import (
     MAX_PAUSE_SECONDS,
     MIN_ATTEMPT_SECONDS,
@@ -30,7 +30,7 @@ MEMBERS = {1: "a:1", 2: "b:1", 3: "c:1"}
 UNSERVED = Failure(AttemptOutcome.UNSERVED, "refused")
 NOT_APPLIED = Failure(AttemptOutcome.NOT_APPLIED, "no leader")
 OVERLOADED = Failure(AttemptOutcome.OVERLOADED, "full")
-UNTRUSTED = Failure(AttemptOutcome.UNKNOWN, "its certificate has expired", is_lasting=True)
+UNTRUSTED = Failure(AttemptOutcome.UNKNOWN, "its certificate has expired", is_permanent=True)
 UNKNOWN = Failure(AttemptOutcome.UNKNOWN, "lost")
 SILENT = Failure(AttemptOutcome.UNKNOWN, "no answer in time")
 INVALID = Failure(AttemptOutcome.REFUSED, "too long", InvalidRequest)
@@ -79,15 +79,15 @@ def final_error(operation: Attempts) -> RequestError:
 
 def test_node_of_another_cluster_is_probed_at_once() -> None:
     operation = put(routes())
-    fail(operation, of_other_cluster(8))
-    probe = fail(operation, of_other_cluster(8))
+    fail(operation, other_cluster_failure(8))
+    probe = fail(operation, other_cluster_failure(8))
     assert (probe.endpoint, probe.is_probe, operation.next_attempt(0.0).endpoint) == ("a:1", True, "b:1")
 
 
 def test_balancer_over_two_clusters_causes_no_spinning() -> None:
     operation, pauses = put(routes("a:1")), 0.0
     for _ in range(2):
-        fail(operation, of_other_cluster(8))
+        fail(operation, other_cluster_failure(8))
         probe = operation.next_attempt(0.0)
         operation.probed(probe, node_status(1, 1, {1: "a:1"}), 0.0)
         pauses += probe.pause_seconds

@@ -1,4 +1,4 @@
-from meteora.client.core.routing import DISTRUST_SECONDS, Routes
+from meteora.client.core.routing import FAILURE_PENALTY_SECONDS, Routes
 
 SEEDS = ("a:1", "b:1", "c:1")
 MEMBERS = {1: "a:1", 2: "b:1", 3: "c:1", 4: "d:1"}
@@ -88,7 +88,7 @@ def test_if_all_failed_the_order_is_as_if_none_had() -> None:
 def test_distrust_ends_with_time() -> None:
     routes = Routes(SEEDS)
     routes.distrust("a:1", 5.0)
-    assert routes.order(5.0 + DISTRUST_SECONDS) == list(SEEDS)
+    assert routes.order(5.0 + FAILURE_PENALTY_SECONDS) == list(SEEDS)
 
 
 def test_distrust_ends_with_an_answer() -> None:
@@ -118,5 +118,5 @@ def test_reads_return_to_a_preferred_endpoint_that_failed() -> None:
     routes.learn("c:1", MEMBERS, 3)
     routes.distrust("d:1", 0.0)
     assert routes.answering_reader(1.0) == "c:1"
-    assert routes.answering_reader(DISTRUST_SECONDS) is None
-    assert routes.order(DISTRUST_SECONDS, is_read=True)[0] == "d:1"
+    assert routes.answering_reader(FAILURE_PENALTY_SECONDS) is None
+    assert routes.order(FAILURE_PENALTY_SECONDS, is_read=True)[0] == "d:1"

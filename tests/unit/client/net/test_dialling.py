@@ -81,7 +81,7 @@ def test_name_that_moves_is_followed(names: Names) -> None:
 def test_name_that_nobody_knows_is_the_reason(names: Names) -> None:
     with (
         Client("node1:5000", timeout_seconds=0.2) as client,
-        pytest.raises(NotApplied, match="node1:5000: its name can't be looked up: Name or service not known"),
+        pytest.raises(NotApplied, match="node1:5000: can't resolve its host name: Name or service not known"),
     ):
         client.put("key", "value")
 

@@ -3,7 +3,7 @@ import ssl
 import pytest
 
 from meteora.client.net.dialling import NameNotFound
-from meteora.client.net.reasons import is_tls_mistake, why_not_connected
+from meteora.client.net.reasons import is_tls_misconfiguration, why_not_connected
 from meteora.tls.layer import NO_TLS
 
 
@@ -16,7 +16,7 @@ def untrusted(code: int, message: str) -> ssl.SSLCertVerificationError:
 @pytest.mark.parametrize(
     ("error", "why"),
     [
-        (NameNotFound(-2, "Name or service not known"), "its name can't be looked up: Name or service not known"),
+        (NameNotFound(-2, "Name or service not known"), "can't resolve its host name: Name or service not known"),
         (ConnectionRefusedError(111, "Connection refused"), "can't connect: Connection refused"),
         (ConnectionError("it hung up"), "can't connect: it hung up"),
         (
@@ -50,4 +50,4 @@ def test_reason_is_in_plain_words(error: Exception | str, why: str) -> None:
     ],
 )
 def test_only_what_stays_as_it_is_counts_as_a_mistake(error: Exception | str, is_mistake: bool) -> None:
-    assert is_tls_mistake(error) is is_mistake
+    assert is_tls_misconfiguration(error) is is_mistake

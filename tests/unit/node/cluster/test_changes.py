@@ -56,7 +56,7 @@ def test_replaced_change_has_unknown_outcome() -> None:
 
 
 def test_giving_up_answers_before_the_deadline() -> None:
-    error = outcome_after(lambda changes: changes.give_up_all("the node is stopping"))
+    error = outcome_after(lambda changes: changes.fail_all_pending("the node is stopping"))
     assert isinstance(error, OutcomeUnknown)
     assert "the node is stopping" in str(error)
 

@@ -2,7 +2,7 @@ import logging
 
 import pytest
 
-from meteora.node.disk.log_write import PATIENT_BYTES_PER_SECOND, SLOW_DISK_SECONDS, LogWrite
+from meteora.node.disk.log_write import SLOW_DISK_BYTES_PER_SECOND, SLOW_DISK_SECONDS, LogWrite
 from meteora.observability.histogram import DISK_SECONDS, Histogram
 from meteora.raft import Entry
 
@@ -38,7 +38,7 @@ def test_a_quick_write_is_not_logged(write: LogWrite, clock: Clock, log: pytest.
     clock.now += SLOW_DISK_SECONDS
     assert write.slow_seconds() == 0.0
     write.end()
-    assert (log.records, write.is_under_way) == ([], False)
+    assert (log.records, write.is_in_progress) == ([], False)
 
 
 def test_a_write_that_does_not_end_is_logged_once(write: LogWrite, clock: Clock, log: pytest.LogCaptureFixture) -> None:
@@ -63,12 +63,12 @@ def test_the_end_of_a_slow_write_is_a_warning_unless_one_was_logged(
 
 
 def test_a_long_write_may_take_longer(write: LogWrite, clock: Clock, log: pytest.LogCaptureFixture) -> None:
-    write.begin([Entry(1, 1, bytes(2 * PATIENT_BYTES_PER_SECOND))])
+    write.begin([Entry(1, 1, bytes(2 * SLOW_DISK_BYTES_PER_SECOND))])
     clock.now += LATE + 1.8
     assert write.slow_seconds() == 0.0
     write.end()
     assert log.records == []
-    write.begin([Entry(1, 1, bytes(2 * PATIENT_BYTES_PER_SECOND))])
+    write.begin([Entry(1, 1, bytes(2 * SLOW_DISK_BYTES_PER_SECOND))])
     clock.now += LATE + 2.1
     assert SLOW_DISK_SECONDS < write.slow_seconds() < LATE + 0.2
 

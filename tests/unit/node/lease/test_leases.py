@@ -334,8 +334,8 @@ def test_lease_that_is_granted_again_has_its_whole_time(cluster):
 
 
 def test_many_leases_are_taken_over_and_ended_in_parts(cluster, monkeypatch):
-    monkeypatch.setattr(module, "LEASES_IN_PART", 10)
-    monkeypatch.setattr(module, "ENDED_AT_ONCE", 4)
+    monkeypatch.setattr(module, "LEASES_PER_BATCH", 10)
+    monkeypatch.setattr(module, "EXPIRED_PER_COMMAND", 4)
     for lease in range(1, 31):
         cluster.set(lease, Lease(2))
     cluster.elect()

@@ -23,7 +23,7 @@ class Times(LeaseTimes):
         self.begin(lease, self.leases[lease], now)
 
     def look(self, now, max_leases=EVERYTHING):
-        return self.come_up(self.leases, now, max_leases)
+        return self.collect_due(self.leases, now, max_leases)
 
     def pass_time(self, start, end):
         """Tick from `start` to `end`. Return when each lease was over, and what was recorded when."""

@@ -5,7 +5,7 @@ import logging
 import pytest
 
 from meteora.node.requests import forwarded as module
-from meteora.node.requests.forwarded import TOLD_AGAIN_SECONDS, ForwardedProposals
+from meteora.node.requests.forwarded import LOG_REPEAT_SECONDS, ForwardedProposals
 from meteora.raft import Entry, EntryKind, Message, MessageKind
 from meteora.state.command import Command, CommandKind, encode_batch
 
@@ -69,6 +69,6 @@ def test_of_each_member_it_is_told_once_a_minute(caplog: pytest.LogCaptureFixtur
         proposals.add(proposal(b"garbage", b"other garbage"), 0)
         proposals.add(proposal(b"garbage", sender=3), 0)
     assert len(caplog.records) == 2
-    clock.now += TOLD_AGAIN_SECONDS
+    clock.now += LOG_REPEAT_SECONDS
     proposals.add(proposal(b"garbage"), 0)
     assert len(caplog.records) == 3

@@ -239,7 +239,7 @@ def test_reads_wait_until_their_deadline() -> None:
 def test_giving_up_answers_before_the_deadline() -> None:
     def story(rounds: ReadRounds) -> None:
         results = in_each_stage(rounds, DEADLINE)
-        rounds.give_up_all("the node is stopping")
+        rounds.fail_all_pending("the node is stopping")
         assert all("the node is stopping" in str(result.exception()) for result in results)
 
     with_rounds(story)
@@ -316,7 +316,7 @@ def test_the_reads_that_are_pending_are_counted_wherever_they_are() -> None:
         asked[0].cancel()
         rounds.expire(DEADLINE, "")
         assert len(rounds) == 3
-        rounds.give_up_all("")
+        rounds.fail_all_pending("")
         assert len(rounds) == 0
 
     with_rounds(story)

@@ -24,7 +24,7 @@ async def ended(probe: Probe) -> None:
 
 def test_nothing_is_known_before_the_first_probe() -> None:
     staleness = Staleness()
-    assert (staleness.whole_until, staleness.is_probe_due(0.0)) == (None, True)
+    assert (staleness.current_until, staleness.is_probe_due(0.0)) == (None, True)
 
 
 def test_a_probe_that_is_answered_proves_the_state_whole_until_it_was_asked_for() -> None:
@@ -33,7 +33,7 @@ def test_a_probe_that_is_answered_proves_the_state_whole_until_it_was_asked_for(
         staleness.begin(3.0, probe)
         probe.set_result(None)
         await ended(probe)
-        assert staleness.whole_until == 3.0
+        assert staleness.current_until == 3.0
 
     on_a_loop(story)
 
@@ -44,7 +44,7 @@ def test_a_probe_that_failed_proves_nothing() -> None:
         staleness.begin(3.0, probe)
         probe.set_exception(ValueError())
         await ended(probe)
-        assert staleness.whole_until is None
+        assert staleness.current_until is None
 
     on_a_loop(story)
 
@@ -55,7 +55,7 @@ def test_a_probe_that_was_cancelled_proves_nothing() -> None:
         staleness.begin(3.0, probe)
         probe.cancel()
         await ended(probe)
-        assert staleness.whole_until is None
+        assert staleness.current_until is None
 
     on_a_loop(story)
 

@@ -278,7 +278,7 @@ def test_writes_wait_until_their_deadline() -> None:
 def test_giving_up_answers_before_the_deadline_and_leaves_nothing() -> None:
     def story(writes: PendingWrites) -> None:
         results = [writes.add(put(1), DEADLINE), writes.add_own(CommandKind.PUT, b"k", b"v", DEADLINE)]
-        writes.give_up_all("the node is stopping")
+        writes.fail_all_pending("the node is stopping")
         assert all("the node is stopping" in str(result.exception()) for result in results)
         assert (len(writes), writes.has_queued, writes._bytes, writes._own) == (0, False, 0, {})
 
@@ -440,7 +440,7 @@ def test_retry_that_joins_a_queued_write_makes_it_unknown() -> None:
     def story(writes: PendingWrites) -> None:
         result = writes.add(put(1), DEADLINE)
         writes.add(put(1, retry=True), DEADLINE)
-        writes.give_up_all("why")
+        writes.fail_all_pending("why")
         assert isinstance(result.exception(), OutcomeUnknown)
 
     with_writes(story)

@@ -7,7 +7,7 @@ import pytest
 
 from meteora.errors import BackupDamaged
 from meteora.offline.etcd.log import Log, crc32c, read_log
-from meteora.storage.etcd_files import bar
+from meteora.storage.etcd_files import write_guard_file
 from meteora.storage.layout import NESTED
 from tests.unit.offline.etcd.logs import FIRST, LOGIN, METADATA, PUT, entry, file_of, snapshot, state, write_files
 
@@ -42,7 +42,7 @@ def test_leaders_snapshot_counts_as_a_change(tmp_path: Path) -> None:
 
 
 def test_bar_is_no_file_of_the_log(tmp_path: Path) -> None:
-    bar(tmp_path, None, NESTED)
+    write_guard_file(tmp_path, None, NESTED)
     assert read(tmp_path, file_of(THREE_PUTS)).last_index == 3
 
 

@@ -132,7 +132,7 @@ def test_right_password_is_erased_without_another_login(monkeypatch: pytest.Monk
         known, checked = await made.hash("secret"), counted_hashes(made)
         for _ in range(2):
             assert await made.is_right(known, "secret")
-            await until(lambda: not made._right)
+            await until(lambda: not made._verified)
         assert len(checked) == 2
 
     with_passwords(story, bcrypt_cost=4)

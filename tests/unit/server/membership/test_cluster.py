@@ -125,7 +125,7 @@ def test_a_leader_that_can_not_hand_over_does_not_remove_itself(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # Its removal might be known to nobody else when it is gone.
-    monkeypatch.setattr(changes, "HAND_OVER_SECONDS", 0.0)
+    monkeypatch.setattr(changes, "LEADER_TRANSFER_SECONDS", 0.0)
 
     async def run() -> None:
         async with three(tmp_path) as trio:
@@ -179,7 +179,7 @@ async def lose_a_follower(trio: Trio) -> tuple[int, int]:
 def test_who_is_needed_for_a_majority_that_answers_stays_a_voter(
     tmp_path: Path, kind: raft_pb2.ConfChangeType, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(proposals, "HEARD_SECONDS", 0.1)
+    monkeypatch.setattr(proposals, "PEER_RESPONSE_SECONDS", 0.1)
 
     async def run() -> None:
         async with three(tmp_path) as trio:

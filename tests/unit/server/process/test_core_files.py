@@ -3,10 +3,10 @@ import sys
 
 FORGOING = """
 import resource
-from meteora.server.process.core_files import write_none
+from meteora.server.process.core_files import disable_core_dumps
 _, hard = resource.getrlimit(resource.RLIMIT_CORE)
 resource.setrlimit(resource.RLIMIT_CORE, (hard, hard))
-write_none()
+disable_core_dumps()
 print(resource.getrlimit(resource.RLIMIT_CORE) == (0, hard))
 """
 

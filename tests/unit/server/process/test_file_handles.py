@@ -6,16 +6,16 @@ import sys
 
 import pytest
 
-from meteora.server.process.file_handles import RESERVED_HANDLES, connections_within, limit
+from meteora.server.process.file_handles import RESERVED_DESCRIPTORS, connections_within, limit
 
 
 @pytest.mark.parametrize(
     ("handles", "wanted", "connections"),
     [
         (1 << 20, 10_000, 10_000),
-        (10_000 + RESERVED_HANDLES, 10_000, 10_000),
-        (9_999 + RESERVED_HANDLES, 10_000, 9_999),
-        (2 * RESERVED_HANDLES, 10_000, RESERVED_HANDLES),
+        (10_000 + RESERVED_DESCRIPTORS, 10_000, 10_000),
+        (9_999 + RESERVED_DESCRIPTORS, 10_000, 9_999),
+        (2 * RESERVED_DESCRIPTORS, 10_000, RESERVED_DESCRIPTORS),
         (1024, 10_000, 512),
         (64, 10_000, 32),
         (1 << 20, 7, 7),

@@ -57,7 +57,7 @@ def test_set_of_keys_is_judged_by_one_key_a_range() -> None:
             asked.append(start)
             return next((key for key in keys if key >= start), None)
 
-        assert ranges.hold_all(first_from) == all(map(ranges.hold, keys))
+        assert ranges.contains_all(first_from) == all(map(ranges.hold, keys))
         assert len(asked) <= len(bounds) + 1
 
 
@@ -69,4 +69,4 @@ def test_prefix_is_held_if_all_its_keys_are() -> None:
         ranges = Ranges(Permission(Access.READ, key, chance.choice([end, end, b"", FROM_KEY])) for key, end in bounds)
         for prefix in keys[:12]:
             below = [prefix + rest for rest in (b"", b"\x00", *keys)]
-            assert ranges.hold_prefix(prefix) == all(map(ranges.hold, below)), (bounds, prefix)
+            assert ranges.contains_prefix(prefix) == all(map(ranges.hold, below)), (bounds, prefix)

@@ -72,7 +72,7 @@ def test_whatever_is_no_valid_token_is_refused(tmp_path: Path, authorization: st
         with pytest.raises(Unauthenticated):
             gate.check(authorization, Access.READ, b"a")
         with pytest.raises(Unauthenticated):
-            await gate.admit(authorization, soon(), takes_members=True)
+            await gate.admit(authorization, soon(), accepts_members=True)
 
     with_gate(tmp_path, story)
 
@@ -114,14 +114,14 @@ def test_only_root_gets_where_root_is_needed(tmp_path: Path) -> None:
 def test_a_member_is_let_in_where_members_are_by_what_only_members_know(tmp_path: Path) -> None:
     async def story(gate: Gate, node: Node) -> None:
         proof = gate.member_authorization
-        await gate.admit(proof, soon(), is_root_needed=True, takes_members=True)
+        await gate.admit(proof, soon(), is_root_needed=True, accepts_members=True)
         with pytest.raises(Unauthenticated):
             await gate.admit(proof, soon(), is_root_needed=True)
         with pytest.raises(Unauthenticated):
             gate.check(proof, Access.READ, b"a")
         await node.change_users(Change(node.users.revision, secret=b"another"), soon())
         with pytest.raises(Unauthenticated):
-            await gate.admit(proof, soon(), is_root_needed=True, takes_members=True)
+            await gate.admit(proof, soon(), is_root_needed=True, accepts_members=True)
 
     with_gate(tmp_path, story)
 

@@ -89,7 +89,7 @@ class Port:
 
     def __init__(self, one: Running) -> None:
         self.server = RpcServer("127.0.0.1", 0, 1_000)
-        self.policed = PolicyServer(self.server, policy_of(one.node), takes_members=False)
+        self.policed = PolicyServer(self.server, policy_of(one.node), accepts_members=False)
 
     def register(self, service: str, method: str, behaviour: Any) -> Any:
         """Return the function that the server calls for a request."""

@@ -39,4 +39,4 @@ def test_a_write_is_what_protobuf_reads(parse, kind):
         request_id = named.client_id, named.sequence, named.first_outstanding, named.retry
         assert (write.key, write.value) == (expected.key, getattr(expected, "value", b""))
         assert write.request_id == (request_id if expected.HasField("request_id") else None)
-        assert write.tells_revision == expected.tell_revision
+        assert write.returns_revision == expected.tell_revision

@@ -25,7 +25,7 @@ class Host:
     """The revision of a value that the disk has changed; 0 if there is none."""
     rights: int = 0
     refusal: str = ""
-    is_barred: bool = False
+    has_guard_file: bool = False
     pledge: Pledge = field(default_factory=Pledge)
     cluster: MeetReply | None = None
     agreement: Agreement | None = None
@@ -53,7 +53,7 @@ class World:
             report.digests.rights = host.rights
             for each in self.hosts:
                 report.members.add(id=each.id, address=str(each.id))
-            host.is_barred, host.replies = True, {}
+            host.has_guard_file, host.replies = True, {}
             host.agreement = Agreement(
                 report,
                 host.id,
@@ -65,7 +65,7 @@ class World:
 
     def stop(self, host: Host) -> None:
         host.agreement = None
-        host.is_barred = bool(host.pledge.ballot or host.cluster)
+        host.has_guard_file = bool(host.pledge.ballot or host.cluster)
 
     def ask(self, host: Host, other: Host) -> None:
         if other.cluster:
@@ -95,7 +95,7 @@ class World:
 
     def run_etcd(self, *, is_killed: bool) -> None:
         """Write once, if a majority has no bar."""
-        free = [host for host in self.hosts if not host.is_barred]
+        free = [host for host in self.hosts if not host.has_guard_file]
         if 2 * len(free) > len(self.hosts):
             self.acknowledged += 1
             for host in free:

@@ -33,9 +33,9 @@ def replica(tmp_path):
 @pytest.mark.parametrize("seed", range(8))
 def test_counts_are_those_of_a_plain_model(replica, monkeypatch, seed):
     # So a few keys are worth many changes, and some commands are long ones.
-    monkeypatch.setattr(counts_module, "KEYS_IN_CHANGE", 0.1)
+    monkeypatch.setattr(counts_module, "KEYS_PER_CHANGE", 0.1)
     monkeypatch.setattr(counts_module, "MAX_COUNTS", 20)
-    monkeypatch.setattr(counts_module, "FIRST_PASSED_KEYS", 1)
+    monkeypatch.setattr(counts_module, "INITIAL_SCAN_KEYS", 1)
     monkeypatch.setattr(store, "LONG_KEYS", 2)
     random, counts = Random(seed), Counts()
     old = dict.fromkeys(random.sample(KEYS, random.choice([0, 5])), b"old")

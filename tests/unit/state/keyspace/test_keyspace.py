@@ -27,7 +27,7 @@ from meteora.state.keyspace.transaction import (
     decode,
     encode,
 )
-from meteora.state.keyspace.views import BYTES_IN_STEP, DiskView
+from meteora.state.keyspace.views import BYTES_PER_STEP, DiskView
 from meteora.storage.rocks import KEY_VALUE, Rocks, WriteBatch
 from meteora.testing.keyspace import Done, Model, Pair, find
 
@@ -262,7 +262,7 @@ def test_read_of_the_recent_past_skips_earlier_deletions(store):
 
 def test_long_records_count_for_several_steps_of_a_scan(store):
     batch = WriteBatch()
-    batch.put(b"a", bytes(100 * BYTES_IN_STEP))
+    batch.put(b"a", bytes(100 * BYTES_PER_STEP))
     store.database.write(batch)
     steps, view = [], store.database.view()
     assert len(list(DiskView(view, Counts(), steps.append).scan(b"a", b"b"))) == 1

@@ -131,7 +131,7 @@ def test_abandoned_long_read_is_not_applied(filled):
 
 
 def test_slow_queries_leave_the_others_for_the_next_step(filled, monkeypatch):
-    monkeypatch.setattr(reader_module, "ANSWERING_SECONDS", 0)
+    monkeypatch.setattr(reader_module, "CACHED_READ_SLICE_SECONDS", 0)
 
     async def story():
         reads = [pending(lambda *_: None) for _ in range(3)]

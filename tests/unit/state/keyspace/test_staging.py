@@ -90,7 +90,7 @@ def some_command(random, machine):
 
 def apply_beside(machine, entry):
     """Apply an entry as a node does: on a thread if it is a long one."""
-    results = machine.apply([entry], leaves_long=True)
+    results = machine.apply([entry], defer_long=True)
     return results if machine.applied_index == entry.index else asyncio.run(machine.apply_long(entry))
 
 
@@ -132,7 +132,7 @@ def test_long_command_can_be_abandoned_before_it_begins(replicas):
         replicas[0].apply(entry)
     entry = entry_of(4, transact(Transaction((), (Delete(b"\x00", FROM_KEY),), ())))
     with long_from(0):
-        assert machine.apply([entry], leaves_long=True) == []
+        assert machine.apply([entry], defer_long=True) == []
         machine.abandon_long()
         assert asyncio.run(machine.apply_long(entry)) is None
     assert machine.applied_index == 3

@@ -15,7 +15,7 @@ from meteora.raft.message import HardState
 from meteora.storage.data_directory import DataDirectory
 from meteora.storage.identity import FORMAT_VERSION
 from meteora.storage.legacy import log_migration
-from meteora.storage.legacy.log_migration import has_log, migrate_log, move_log_back
+from meteora.storage.legacy.log_migration import downgrade_log, has_log, migrate_log
 from meteora.storage.legacy.raft_records import LOG_STATE_KEY, STATE_DIRECTORY_KEY, encode_log_state, entry_key
 from meteora.storage.log_frames import Base, LogState
 from meteora.storage.raft_log import read_state_directory
@@ -133,7 +133,7 @@ def killed_after(steps: int, patch: pytest.MonkeyPatch) -> None:
 
 def moved_back(root: Path) -> None:
     with held(root) as directory:
-        move_log_back(directory)
+        downgrade_log(directory)
 
 
 def test_log_that_was_moved_back_is_as_before(root: Path) -> None:

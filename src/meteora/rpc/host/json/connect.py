@@ -5,7 +5,7 @@ failed call returns a JSON error with a matching HTTP status. Trailers become he
 
 Rules:
 
-- Cross-origin requests are rejected unless allowed. See `refuse_foreign_pages`.
+- Cross-origin requests are rejected unless allowed. See `reject_cross_origin`.
 - A compressed body reserves memory for the maximum message size, because 2 KiB can decompress to that size.
 """
 
@@ -35,7 +35,7 @@ from meteora.rpc.host.method import Method
 from meteora.rpc.host.running import Running, stopping
 from meteora.rpc.wire.status import CallFailed, StatusCode, shortened
 from meteora.web import Request, Response, WebApplication
-from meteora.web.origins import Origins, is_foreign_page
+from meteora.web.origins import Origins, is_forbidden_origin
 
 JSON: Final = b"application/json"
 PROTO: Final = b"application/proto"
@@ -69,7 +69,7 @@ class ConnectMethod(PlainMethod):
         if kind not in {JSON, PROTO}:
             return Response(415, [(b"accept-post", JSON + b", " + PROTO)])
         try:
-            refuse_foreign_pages(request, self._origins)
+            reject_cross_origin(request, self._origins)
             if self.running.is_stopping:
                 raise stopping()
             headers = _call_headers(request)
@@ -137,9 +137,9 @@ def add_connect_methods(
             application.add("POST", path, served.serve)
 
 
-def refuse_foreign_pages(request: Request, allowed: Origins) -> None:
+def reject_cross_origin(request: Request, allowed: Origins) -> None:
     """Raise `CallFailed` for a browser request from an origin that is not allowed."""
-    if is_foreign_page(request, allowed):
+    if is_forbidden_origin(request, allowed):
         raise CallFailed(
             StatusCode.PERMISSION_DENIED,
             "cross-origin requests can't call this method; open the node by its IP address or as localhost, or allow "
@@ -152,7 +152,7 @@ def _call_headers(request: Request) -> Headers:
     version = request.header(b"connect-protocol-version")
     if version not in {None, b"1"}:
         raise invalid("connect-protocol-version must be 1")
-    headers = [header for header in request.headers if not _is_of_protocol(header[0])]
+    headers = [header for header in request.headers if not _is_protocol_header(header[0])]
     timeout = request.header(b"connect-timeout-ms")
     if timeout is not None:
         if not timeout.isdigit() or len(timeout) > _MAX_TIMEOUT_DIGITS:
@@ -163,7 +163,7 @@ def _call_headers(request: Request) -> Headers:
     return headers
 
 
-def _is_of_protocol(name: bytes) -> bool:
+def _is_protocol_header(name: bytes) -> bool:
     return name in _OF_HTTP or name.startswith((b"accept", b"connect-", b"content-", b"grpc-", b":"))
 
 

@@ -22,7 +22,7 @@ from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 
 from meteora.http2 import Headers
-from meteora.rpc.host.json.connect import refuse_foreign_pages
+from meteora.rpc.host.json.connect import reject_cross_origin
 from meteora.rpc.host.json.plain_call import (
     HTTP_STATUSES,
     PlainCall,
@@ -110,7 +110,7 @@ class GatewayMethod(PlainMethod):
 
     def _begin(self, call: PlainCall, request: Request) -> None:
         call.begin()
-        refuse_foreign_pages(request, self._origins)
+        reject_cross_origin(request, self._origins)
         if self.running.is_stopping:
             raise stopping()
         call.admit(len(request.body))

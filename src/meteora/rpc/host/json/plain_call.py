@@ -146,7 +146,7 @@ class PlainMethod:
         self.running.converted_bytes += size_bytes
         try:
             if size_bytes > THREAD_BYTES and self.running.converted_bytes > MAX_RESPONSE_BYTES:
-                raise _unanswered()
+                raise _response_too_large()
             await call.answer(await self.written(response, write))
         finally:
             self.running.converted_bytes -= size_bytes
@@ -179,7 +179,7 @@ def joined_json(parts: Iterator[dict[str, Any]], encode: Callable[[object], byte
         text = encode(value)
         size_bytes += len(text)
         if size_bytes > MAX_RESPONSE_BYTES:
-            raise _unanswered()
+            raise _response_too_large()
         if name in fields and isinstance(value, list):
             fields[name][-1:] = fields[name][-1][:-1], b",", text[1:]
         else:
@@ -187,7 +187,7 @@ def joined_json(parts: Iterator[dict[str, Any]], encode: Callable[[object], byte
     return b"".join([b"{", *[*chain.from_iterable(fields.values())][1:], b"}"])
 
 
-def _unanswered() -> CallFailed:
+def _response_too_large() -> CallFailed:
     """Return the error for an oversized response. Its code must not imply that a write was rejected."""
     reason = f"the request was executed, but HTTP responses are limited to {MAX_RESPONSE_BYTES} bytes: read fewer keys"
     return CallFailed(StatusCode.UNAVAILABLE, reason)

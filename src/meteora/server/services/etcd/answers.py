@@ -16,10 +16,10 @@ from meteora.errors import OutcomeUnknown, TooCostly
 from meteora.node.requests.keyspace_changes import seen
 from meteora.pb.etcd import kv_pb2
 from meteora.server.requests.etcd_errors import REASONS, EtcdError, Reason
-from meteora.state.kept_results import OTHER_WRITE
+from meteora.state.kept_results import REQUEST_ID_REUSED
 from meteora.state.keyspace.budget import Budget
 from meteora.state.keyspace.covered import Covered
-from meteora.state.keyspace.dry_run import would_do
+from meteora.state.keyspace.dry_run import evaluate_read_only
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.events import Event
 from meteora.state.keyspace.pairs import encode_field, varint
@@ -80,11 +80,13 @@ class Report:
     def answer(self, view: QueryView, revisions: Revisions) -> Answer:
         """Return a `TxnResponse`."""
         budget = Budget(self.buffered_bytes, is_whole=True)
-        return _Answering(self, view, revisions, budget).transaction(self.transaction)
+        return _ResponseBuilder(self, view, revisions, budget).transaction(self.transaction)
 
-    def answer_alone(self, view: QueryView, revisions: Revisions) -> Answer:
+    def single_response(self, view: QueryView, revisions: Revisions) -> Answer:
         """Return the response to a transaction that consists of a single put or delete."""
-        return _Answering(self, view, revisions, Budget(self.buffered_bytes)).operation(self.transaction.success[0])
+        return _ResponseBuilder(self, view, revisions, Budget(self.buffered_bytes)).operation(
+            self.transaction.success[0]
+        )
 
 
 def effect_of(result: WriteResult | None, reasons: Mapping[Refusal, Reason] = REASONS) -> Effect:
@@ -102,14 +104,14 @@ def ensure_effect_of(transaction: Transaction, effect: Effect) -> None:
 
     def succeeds(_: Transaction) -> bool:
         if not branches:
-            raise OutcomeUnknown(OTHER_WRITE)
+            raise OutcomeUnknown(REQUEST_ID_REUSED)
         return branches.pop()
 
     if len(taken(transaction, succeeds)) != len(effect.changes_before):
-        raise OutcomeUnknown(OTHER_WRITE)
+        raise OutcomeUnknown(REQUEST_ID_REUSED)
 
 
-def _own(operation: Put | Delete, versions: Iterable[Found]) -> Iterator[Found]:
+def _within_range(operation: Put | Delete, versions: Iterable[Found]) -> Iterator[Found]:
     """Yield the replaced versions. Raises `OutcomeUnknown` for a key outside the operation's range.
 
     A stored effect may belong to a different write, whose keys the caller must not see.
@@ -117,7 +119,7 @@ def _own(operation: Put | Delete, versions: Iterable[Found]) -> Iterator[Found]:
     end = operation.end if isinstance(operation, Delete) else b""
     for found in versions:
         if not is_in_range(found[0], operation.key, end):
-            raise OutcomeUnknown(OTHER_WRITE)
+            raise OutcomeUnknown(REQUEST_ID_REUSED)
         yield found
 
 
@@ -143,7 +145,7 @@ def read_chunk(query: Query, sent: int, view: QueryView, revisions: Revisions) -
 
 def read_transaction(transaction: Transaction, buffered_bytes: int, view: QueryView, revisions: Revisions) -> Answer:
     """Return the response to a transaction that only reads. Raises `EtcdError`."""
-    effect = would_do(transaction, view, revisions.latest, revisions.compacted, _ReadTime().begin_range)
+    effect = evaluate_read_only(transaction, view, revisions.latest, revisions.compacted, _ReadTime().begin_range)
     if isinstance(effect, Refusal):
         raise EtcdError(REASONS[effect])
     return Report(transaction, effect, None, buffered_bytes).answer(view, revisions)
@@ -181,7 +183,7 @@ class _ChangedLater:
         return latest_key(key) < upper and position > self._position
 
 
-class _Answering:
+class _ResponseBuilder:
     """One pass over a `Report` that builds its response, without the top-level header."""
 
     def __init__(self, report: Report, view: QueryView, revisions: Revisions, budget: Budget) -> None:
@@ -245,7 +247,7 @@ class _Answering:
             self._ensure_history(self._effect.revision - 1)
             return [(operation.key, record)]
         self._ensure_history(self._effect.revision - 1)
-        return _own(operation, read_replaced(self._view, self._effect.revision, range(first, end)))
+        return _within_range(operation, read_replaced(self._view, self._effect.revision, range(first, end)))
 
     def _encoded(self, versions: Iterable[Found], tag: bytes) -> list[bytes]:
         """Encode versions as a repeated field with this tag, in chunks."""

@@ -86,7 +86,7 @@ class AuthService:
     ) -> rpc_pb2.AuthenticateResponse:
         """Log a user in."""
         address = request.call.peer().rpartition(":")[0]
-        with _explained():
+        with _as_etcd_errors():
             try:
                 login = await self._administration.log_in(
                     message.name, message.password, address, request.deadline, is_renewable=True
@@ -169,7 +169,7 @@ class AuthService:
         """Add a role."""
         if not message.name:
             raise EtcdError(Reason.ROLE_NAME_EMPTY)
-        work = self._administration.add_role(message.name, request, takes_root=True)
+        work = self._administration.add_role(message.name, request, allows_root=True)
         return await self._done(work, rpc_pb2.AuthRoleAddResponse())
 
     async def RoleGet(  # noqa: N802
@@ -219,7 +219,7 @@ class AuthService:
         return await self._done(work, rpc_pb2.AuthRoleRevokePermissionResponse())
 
     async def _done(self, work: Awaitable[None], response: _Response) -> _Response:
-        with _explained():
+        with _as_etcd_errors():
             await work
         return self._answer(response)
 
@@ -235,7 +235,7 @@ def _decoded_hash(encoded: str) -> str:
 
 
 @contextmanager
-def _explained() -> Iterator[None]:
+def _as_etcd_errors() -> Iterator[None]:
     """Translate `UsersChangeRefused` and `InvalidRequest` into `EtcdError`."""
     try:
         yield

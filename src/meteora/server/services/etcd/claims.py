@@ -74,7 +74,7 @@ def range_of(name: bytes) -> Name:
     return Name(name + b"/", name + b"0")
 
 
-def if_made_in(claim: Claim, *operations: Operation) -> Transaction:
+def if_claim_exists(claim: Claim, *operations: Operation) -> Transaction:
     """Return a transaction that runs `operations` if the claim exists. For revision 0, the key must not exist."""
     compare = Compare(Target.CREATE_REVISION, Relation.EQUAL, claim.key, b"", number=claim.revision)
     return Transaction((compare,), operations, ())
@@ -131,7 +131,9 @@ class Claims:
             await ensure_may_write_keys_of(self._node, request, (lease,))
         if request.have_users_changed:
             request.ensure_may(Access.READWRITE, key)
-        put = if_made_in(Claim(key, 0), Put(key, value, lease))._replace(failure=(Put(key, value, keeps_lease=True),))
+        put = if_claim_exists(Claim(key, 0), Put(key, value, lease))._replace(
+            failure=(Put(key, value, keeps_lease=True),)
+        )
         request.subject = put
         written = self._node.keyspace.transact(put, request.next_deadline(), client=request.client)
         effect: Effect | None = None
@@ -142,7 +144,7 @@ class Claims:
             with closing(request.using_token()):
                 return await self._wait(name, key, effect.revision, request, permissions)
         except BaseException as error:
-            self._own(self._withdraw(name, key, written, request))
+            self._spawn(self._withdraw(name, key, written, request))
             if isinstance(error, NotApplied | Overloaded) and effect is not None:
                 raise OutcomeUnknown(f"the claim was made, and is being withdrawn: {error}") from None
             raise
@@ -159,7 +161,7 @@ class Claims:
             return _Queue(claim, read_range(view, _last_before(name, claim.revision or put_in)).pairs, revisions.latest)
 
         while True:
-            claim, older, revision = await self._look(read, request)
+            claim, older, revision = await self._read_position(read, request)
             permissions.ensure_may(Access.READ, *name)
             if not 0 < claim.revision <= put_in:
                 raise EtcdError(Reason.SESSION_EXPIRED)
@@ -170,7 +172,7 @@ class Claims:
                     stream.watch(Selection(_nothing, each, has_puts=False), revision + 1)
                 await next_item(stream)
 
-    async def _look(self, query: KeyspaceQuery[_Queue], request: Request) -> _Queue:
+    async def _read_position(self, query: KeyspaceQuery[_Queue], request: Request) -> _Queue:
         """Read a claim's queue position. A local read that finds an older claim saves the linearizable read."""
         found = self._node.report_now(query)
         if found is not None and found.older:
@@ -181,7 +183,7 @@ class Claims:
         """Return a new watch stream as a context manager."""
         return closing(self._node.watches.open(needs_leader=needs_leader))
 
-    def _own(self, work: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.get_running_loop().create_task(work)
         self._withdrawals.add(task)
         task.add_done_callback(self._withdrawals.discard)
@@ -189,12 +191,12 @@ class Claims:
     async def _withdraw(self, name: Name, key: bytes, written: Written, request: Request) -> None:
         """Delete a failed call's claim, unless another call may rely on it. Lease expiry is the fallback."""
         with suppress(RequestError):
-            put_in, is_maker = 0, False
+            put_in, is_creator = 0, False
             with suppress(OutcomeUnknown):
                 effect = effect_of(await written)
-                put_in, is_maker = effect.revision, effect.branches[0]
+                put_in, is_creator = effect.revision, effect.branches[0]
             withdrawal: Operation = Delete(key)
-            if not is_maker:
+            if not is_creator:
                 pairs, _ = await self.read(Query(key, keys_only=True), request)
                 if not pairs:
                     return

@@ -9,7 +9,7 @@ from meteora.pb.etcd import election_pb2, kv_pb2, rpc_pb2
 from meteora.server.requests.etcd_errors import EtcdError, Reason
 from meteora.server.requests.request import Request
 from meteora.server.services.etcd.answers import encode_event, fill
-from meteora.server.services.etcd.claims import Claim, Claims, if_made_in, next_item, range_of
+from meteora.server.services.etcd.claims import Claim, Claims, if_claim_exists, next_item, range_of
 from meteora.server.services.etcd.headers import Headers
 from meteora.state.keyspace.events import Selection
 from meteora.state.keyspace.reads import KeyValue
@@ -60,7 +60,7 @@ class ElectionService:
         leader = message.leader
         await request.admit_write(at_once=True, needs=[(Access.READWRITE, leader.key, b"")])
         request.ensure_may(Access.READWRITE, leader.key)
-        effect = await self._claims.change(if_made_in(Claim(leader.key, leader.rev), operation), request)
+        effect = await self._claims.change(if_claim_exists(Claim(leader.key, leader.rev), operation), request)
         return effect.branches[0], effect.revision
 
     async def Leader(self, message: election_pb2.LeaderRequest, request: Request) -> election_pb2.LeaderResponse:  # noqa: N802

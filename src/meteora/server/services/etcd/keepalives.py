@@ -139,7 +139,7 @@ class _Stream(Conversation):
         service, request = self._service, self.request
         request.count_message(None)
         is_routine = service.loop.time() >= self._routine_from
-        if self._permissions.caller().may_everything:
+        if self._permissions.caller().has_full_access:
             answer = service.leases.renew_unchecked(lease, request.next_deadline(), request.client, is_routine)
         else:
             answer = service.loop.create_task(self._renew_checked(lease, is_routine))

@@ -132,7 +132,7 @@ class LeaseService:
     def _read_all(self, view: QueryView, caller: Caller) -> dict[int, Lease]:
         """Return the leases that the caller may see. Checking many leases is too slow for the event loop."""
         cached, budget = self._node.leases_in(view), Budget(self._buffered_bytes, is_whole=True)
-        if cached is not None and caller.may_everything:
+        if cached is not None and caller.has_full_access:
             budget.spend(ITEM_BYTES * len(cached.times))
             return cached.times.copy()
         seen = {}

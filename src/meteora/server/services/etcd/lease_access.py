@@ -29,17 +29,17 @@ _T = TypeVar("_T")
 
 def may_read(view: QueryView, caller: Caller, lease: int) -> bool:
     """Return whether a caller may read every key of a lease."""
-    return caller.may_everything or _hold_keys(caller.readable, view, lease)
+    return caller.has_full_access or _covers_lease_keys(caller.readable, view, lease)
 
 
 def may_write(view: QueryView, caller: Caller, lease: int) -> bool:
     """Return whether a caller may write every key of a lease."""
-    return caller.may_everything or _hold_keys(caller.writable, view, lease)
+    return caller.has_full_access or _covers_lease_keys(caller.writable, view, lease)
 
 
-def _hold_keys(ranges: Ranges, view: QueryView, lease: int) -> bool:
+def _covers_lease_keys(ranges: Ranges, view: QueryView, lease: int) -> bool:
     prefix = view.lease_prefix(lease)
-    return prefix is None or ranges.hold_prefix(prefix) or ranges.hold_all(partial(first_attached, view, lease))
+    return prefix is None or ranges.contains_prefix(prefix) or ranges.contains_all(partial(first_attached, view, lease))
 
 
 def may_see(view: QueryView, caller: Caller, lease: int) -> bool:
@@ -96,7 +96,7 @@ def leases_of(transaction: Transaction) -> list[int]:
 async def ensure_may_write_keys_of(node: Node, request: Request, leases: Collection[int]) -> None:
     """Raise `Unauthenticated` or `PermissionDenied` unless a write's caller may write every key of these leases."""
     request_id = request.request_id()
-    while leases and not (caller := request.caller()).may_everything:
+    while leases and not (caller := request.caller()).has_full_access:
         if caller.kind is Kind.NOBODY:
             # The key check would let this caller through if the lease has no keys.
             raise request.refusal("is not logged in")

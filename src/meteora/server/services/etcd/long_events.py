@@ -22,13 +22,13 @@ class _Senders:
         self.owner = object()
         self.calls: list[Call] = []
 
-    def let_go(self) -> None:
+    def evict(self) -> None:
         reason = f"large events waiting to be sent to clients exceed {MAX_BYTES} bytes: watch again"
         while self.calls:
             self.calls.pop().interrupt(CallFailed(StatusCode.UNAVAILABLE, reason))
 
 
-class LongEvents:
+class LargeEvents:
     """The large events that one node is sending."""
 
     def __init__(self) -> None:

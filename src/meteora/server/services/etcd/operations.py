@@ -110,7 +110,7 @@ class KvOperations:
         node, deadline, request_id = self.node, request.deadline, request.request_id()
         await request.admit_write(is_retry=request_id is not None and request_id.retry, at_once=at_once)
         request.authorize()
-        leases = [] if request.caller().may_everything else leases_of(transaction)
+        leases = [] if request.caller().has_full_access else leases_of(transaction)
         if leases:
             await ensure_may_write_keys_of(node, request, leases)
             request.recheck()
@@ -143,7 +143,7 @@ class KvOperations:
         if single is None or single.shows_previous:
             request.recheck_applied()
         report = Report(transaction, effect, result.replaced, self.buffered_bytes)
-        query = report.answer if single is None else report.answer_alone
+        query = report.answer if single is None else report.single_response
         answer = node.report_now(query)
         if answer is None:
             answer = await node.report(query, deadline, request.client)

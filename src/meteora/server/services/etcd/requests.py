@@ -9,7 +9,7 @@ from meteora.config import DEFAULT_MAX_TXN_OPS
 from meteora.errors import TooCostly
 from meteora.pb.etcd import rpc_pb2
 from meteora.server.requests.etcd_errors import EtcdError, Reason
-from meteora.server.services.fields import Fields, Unusual, parsed
+from meteora.server.services.fields import Fields, NonCanonical, parsed
 from meteora.state.keyspace.query import Order, Query
 from meteora.state.keyspace.transaction import (
     Compare,
@@ -127,7 +127,7 @@ def _query(fields: Fields) -> Query:
         elif field < len(numbers):
             numbers[field] = fields.enum() if field in (_SORT_ORDER, _SORT_TARGET) else fields.number()
         else:
-            raise Unusual
+            raise NonCanonical
     _ensure_key(key)
     direction, order = numbers[_SORT_ORDER], numbers[_SORT_TARGET]
     if direction > _DESCEND or order >= len(_ORDERS):
@@ -171,7 +171,7 @@ def _put(fields: Fields) -> Put:
         elif field == _PUT_IGNORE_LEASE:
             keeps_lease = fields.number() != 0
         else:
-            raise Unusual
+            raise NonCanonical
     _ensure_key(key)
     if (keeps_value and value) or (keeps_lease and lease):
         raise EtcdError(Reason.VALUE_PROVIDED if keeps_value and value else Reason.LEASE_PROVIDED)
@@ -190,7 +190,7 @@ def _delete(fields: Fields) -> Delete:
         elif field == _DELETE_PREV_KV:
             shows_previous = fields.number() != 0
         else:
-            raise Unusual
+            raise NonCanonical
     _ensure_key(key)
     return _new(Delete, (key, end, shows_previous))
 
@@ -213,7 +213,7 @@ def _compare(fields: Fields) -> Compare:
         elif field == _COMPARE_RANGE_END:
             end = fields.text()
         else:
-            raise Unusual
+            raise NonCanonical
     _ensure_key(key)
     # As in etcd, an unknown enum counts as 0, and a value for another target is ignored.
     relation = relation if relation < len(_RELATIONS) else 0
@@ -251,7 +251,7 @@ class _TransactionParser:
         longest = 0
         while field := fields.next():
             if field > _TXN_FAILURE:
-                raise Unusual
+                raise NonCanonical
             parts = compares if field == _TXN_COMPARE else success if field == _TXN_SUCCESS else failure
             parts.append(fields.message())
             longest = max(longest, len(parts))
@@ -281,7 +281,7 @@ class _TransactionParser:
             raise EtcdError(Reason.KEY_NOT_FOUND)
         inner = fields.message()
         if fields.next():
-            raise Unusual
+            raise NonCanonical
         if field == _REQUEST_RANGE:
             query = _query(inner)
             return _new(Read, (query.revision, query))
@@ -291,7 +291,7 @@ class _TransactionParser:
             return _delete(inner)
         if field == _REQUEST_TXN:
             return self.transaction(inner, max_operations)
-        raise Unusual
+        raise NonCanonical
 
 
 def _ensure_key(key: bytes) -> None:

@@ -79,10 +79,10 @@ class EtcdSnapshots:
         """Return True once the node has all acknowledged writes, or False if no leader is elected in time."""
         node, loop = self._node, asyncio.get_running_loop()
         # Leave the last quarter of the time for the snapshot itself, in case the client's deadline is short.
-        patient_until = (loop.time() + 3 * deadline) / 4
+        leader_deadline = (loop.time() + 3 * deadline) / 4
         caught_up = asyncio.create_task(node.catch_up(deadline))
         try:
-            while node.leader_id or loop.time() < min(patient_until, node.watches.leaderless_at):
+            while node.leader_id or loop.time() < min(leader_deadline, node.watches.leaderless_at):
                 await asyncio.wait([caught_up], timeout=node.settings.tick_seconds)
                 if caught_up.done():
                     caught_up.result()

@@ -19,12 +19,12 @@ from meteora.node.watch.stream import Compacted, Ending, Events, Progress, Watch
 from meteora.pb.etcd import rpc_pb2
 from meteora.rpc.host import Call, Messages, Parts
 from meteora.server.requests.conversation import Conversation
-from meteora.server.requests.etcd_errors import EtcdError, Reason, in_words
+from meteora.server.requests.etcd_errors import EtcdError, Reason, go_error_text
 from meteora.server.requests.request import Request
 from meteora.server.requests.stream_permissions import StreamPermissions
 from meteora.server.services.etcd.answers import encode_event
 from meteora.server.services.etcd.headers import Headers
-from meteora.server.services.etcd.long_events import LongEvents
+from meteora.server.services.etcd.long_events import LargeEvents
 from meteora.state.keyspace.events import Selection, split_events
 from meteora.state.keyspace.pairs import varint
 from meteora.state.keyspace.transaction import FROM_KEY
@@ -56,7 +56,7 @@ class WatchService:
     def __init__(self, node: Node, cluster_id: int) -> None:
         self.node = node
         self.headers = Headers(node, cluster_id)
-        self.long_events = LongEvents()
+        self.long_events = LargeEvents()
         self.watchers: dict[WatchStream, Request] = {}
         """The open streams, with their calls."""
 
@@ -74,16 +74,16 @@ class _Refused(Exception):
     """A watch can't be created. The text is etcd's."""
 
 
-class _Known:
+class _ClientWatch:
     """A watch with its client-visible id and options."""
 
-    __slots__ = ("encoded_id", "takes_fragments", "watch", "watch_id")
+    __slots__ = ("accepts_fragments", "encoded_id", "watch", "watch_id")
 
-    def __init__(self, watch: Watch, watch_id: int, takes_fragments: bool) -> None:
+    def __init__(self, watch: Watch, watch_id: int, accepts_fragments: bool) -> None:
         self.watch = watch
         self.watch_id = watch_id
         self.encoded_id = _WATCH_ID + varint(watch_id % 2**64) if watch_id else b""
-        self.takes_fragments = takes_fragments
+        self.accepts_fragments = accepts_fragments
 
 
 class _Client(Conversation):
@@ -96,12 +96,12 @@ class _Client(Conversation):
         self._headers = service.headers
         self._permissions: StreamPermissions
         self.stream: WatchStream
-        self._known: dict[int, _Known] = {}
-        self._known_by_watch: dict[Watch, _Known] = {}
+        self._known: dict[int, _ClientWatch] = {}
+        self._known_by_watch: dict[Watch, _ClientWatch] = {}
         self._next_id = 0
         self._unsent: Iterator[bytes | Parts | Messages] | None = None
         """The remaining responses of the last dequeued item."""
-        self._long_item: Events | None = None
+        self._large_item: Events | None = None
         self._confirming: asyncio.Task[None] | None = None
         """Task that confirms permissions before it creates a watch that the local state denies.
 
@@ -164,12 +164,12 @@ class _Client(Conversation):
         try:
             watch = self._begin(request)
         except RequestError as error:
-            self._refuse(in_words(self.request.metadata, error))
+            self._refuse(go_error_text(self.request.metadata, error))
         except _Refused as refusal:
             self._refuse(str(refusal))
         else:
             watch_id = request.watch_id or self._free_id()
-            known = _Known(watch, watch_id, request.fragment)
+            known = _ClientWatch(watch, watch_id, request.fragment)
             self._known[watch_id] = self._known_by_watch[watch] = known
             # etcd3 for Node.js also resumes after this header's revision. Revision 1 has no events.
             revision = min(self.stream.revision, max(watch.next_revision - 1, 1))
@@ -236,28 +236,28 @@ class _Client(Conversation):
 
     def _responses(self, item: bytes | Events | Progress | Compacted) -> Iterator[bytes | Parts | Messages]:
         if isinstance(item, Events) and item.size_bytes > LONG_BYTES:
-            self._long_item = item
+            self._large_item = item
             self._service.long_events.begin(item, self._call)
         # Dequeue the backlog first, so that the permission check covers all of it.
         items = self.stream.with_backlog(item) if isinstance(item, Events) else [item]
         if self._permissions.has_changed():
-            yield from self._judge_again()
+            yield from self._cancel_unauthorized()
         for each in items:
             yield from self._translated(each)
 
     def _drop_item(self) -> None:
-        if self._long_item is not None:
-            self._service.long_events.end(self._long_item, self._call)
-        self._unsent = self._long_item = None
+        if self._large_item is not None:
+            self._service.long_events.end(self._large_item, self._call)
+        self._unsent = self._large_item = None
 
-    def _judge_again(self) -> list[bytes]:
+    def _cancel_unauthorized(self) -> list[bytes]:
         """Cancel the watches on keys that the caller may no longer read, and return the cancel responses."""
         refusals = []
         for watch_id, known in list(self._known.items()):
             try:
                 self._permissions.ensure_may(Access.READ, known.watch.selection.key, known.watch.selection.end)
             except RequestError as error:
-                reason = in_words(self.request.metadata, error)
+                reason = go_error_text(self.request.metadata, error)
                 self._forget(watch_id)
                 fields = {"watch_id": watch_id, "canceled": True, "cancel_reason": reason}
                 refusals.append(self._response(self._shown_revision(), **fields))
@@ -291,7 +291,9 @@ class _Client(Conversation):
             header = self._headers.cached(revision)
             if item.size_bytes > LONG_BYTES:
                 for each in known:
-                    yield from _long(header + each.encoded_id, events, takes_fragments=each.takes_fragments)
+                    yield from _large_responses(
+                        header + each.encoded_id, events, accepts_fragments=each.accepts_fragments
+                    )
                 continue
             shared = b"".join([header, *events])
             for each in known:
@@ -304,12 +306,12 @@ class _Client(Conversation):
             yield Messages(messages)
 
 
-def _long(beginning: bytes, events: Sequence[bytes], *, takes_fragments: bool) -> Iterator[bytes | Parts]:
+def _large_responses(beginning: bytes, events: Sequence[bytes], *, accepts_fragments: bool) -> Iterator[bytes | Parts]:
     """Yield one watch's responses for large events.
 
     All fragments carry the header of the whole response, because etcd's Go client keeps the first fragment's header.
     """
-    if not takes_fragments:
+    if not accepts_fragments:
         yield Parts((beginning, *events))
         return
     *parts, last = split_events(events, FRAGMENT_BYTES)

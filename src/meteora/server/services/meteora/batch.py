@@ -39,7 +39,7 @@ MAX_REPLY_VALUE_BYTES: Final = 3 << 20
 
 _DONE: Final = kv_pb2.Result(state=common_pb2.OK)
 _ABSENT: Final = kv_pb2.Result(state=common_pb2.NOT_FOUND)
-_ELSEWHERE: Final = kv_pb2.Result(state=common_pb2.WRONG_LEADER)
+_WRONG_LEADER: Final = kv_pb2.Result(state=common_pb2.WRONG_LEADER)
 _ASK_ALONE: Final = kv_pb2.Result(ask_alone=True)
 
 
@@ -139,9 +139,9 @@ class _Batch:
     def _queue_write(self, write: Write) -> _Queued | kv_pb2.Result:
         note_write(self._request, write)
         if not may_write(self._request, write):
-            return _ELSEWHERE
+            return _WRONG_LEADER
         written = queue_write(self._node, self._request, write)
-        return _Queued(written, _written_at, write) if write.tells_revision else _Queued(written, _written)
+        return _Queued(written, _written_at, write) if write.returns_revision else _Queued(written, _written)
 
     def _queue_delete(self, write: Write) -> _Queued | kv_pb2.Result:
         queued = self._queue_write(write)
@@ -153,7 +153,7 @@ class _Batch:
         key, serializable = get.key, get.serializable
         self._request.verb, self._request.subject = "get", key
         if not may_get(self._request, key, serializable):
-            return _ELSEWHERE
+            return _WRONG_LEADER
         read = self._read_stale if serializable else self._read
         return _Queued(queue_get(self._node, self._request, key, serializable), partial(read, key))
 

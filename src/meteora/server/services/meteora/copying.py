@@ -9,7 +9,7 @@ from meteora.state.keyspace.copying import CopiedKeys, CopiedPair, CopiedRevisio
 from meteora.state.keyspace.effects import Refusal
 from meteora.state.keyspace.transaction import Delete, Put, Transaction
 
-_WHY_NOT: Final = {
+_REFUSAL_MESSAGES: Final = {
     Refusal.OTHER_REVISION: "only an empty cluster can become a copy, and no other program may write to it",
     Refusal.NO_LEASE: "a key has a lease that this cluster does not have",
 }
@@ -51,4 +51,4 @@ def _change(event: kv_pb2.Event) -> Put | Delete:
 
 def refused(refusal: Refusal, revision: int) -> ChangeRefused:
     """Return the error for a copy request that the cluster rejected at `revision`."""
-    return ChangeRefused(f"the cluster is at revision {revision}: {_WHY_NOT[refusal]}")
+    return ChangeRefused(f"the cluster is at revision {revision}: {_REFUSAL_MESSAGES[refusal]}")

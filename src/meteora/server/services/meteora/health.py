@@ -38,11 +38,11 @@ class HealthReporter:
         self._of_cluster = tuple(of_cluster)
         self._of_node = ("", *of_node)
         self._is_ready = False
-        self._told: dict[str, int] = {}
+        self._published: dict[str, int] = {}
 
     async def run(self) -> None:
         """Report each change, until cancelled."""
-        await self._tell(self._of_cluster, is_serving=False)
+        await self._publish(self._of_cluster, is_serving=False)
         while True:
             await self.report()
             await asyncio.sleep(CHECK_SECONDS)
@@ -50,10 +50,10 @@ class HealthReporter:
     async def report(self) -> None:
         """Check the node, and publish each service status that has changed."""
         is_alive = await self._probes.is_alive()
-        await self._tell(self._of_node, is_serving=is_alive)
+        await self._publish(self._of_node, is_serving=is_alive)
         has_leader = self._is_ready and self._node.leader_id != 0
         self._is_ready = is_alive and (has_leader or await self._is_confirmed())
-        await self._tell(self._of_cluster, is_serving=self._is_ready)
+        await self._publish(self._of_cluster, is_serving=self._is_ready)
 
     async def stop(self) -> None:
         """Report all services as not serving from now on."""
@@ -67,9 +67,9 @@ class HealthReporter:
             return False
         return True
 
-    async def _tell(self, services: Iterable[str], *, is_serving: bool) -> None:
+    async def _publish(self, services: Iterable[str], *, is_serving: bool) -> None:
         status = SERVING if is_serving else NOT_SERVING
         for service in services:
-            if self._told.get(service) != status:
-                self._told[service] = status
+            if self._published.get(service) != status:
+                self._published[service] = status
                 await self.servicer.set(service, status)

@@ -13,7 +13,7 @@ from meteora.features import LEVEL_OF_UNDO
 from meteora.node.node import Node
 from meteora.node.requests.keyspace_changes import before_retry
 from meteora.pb import history_pb2
-from meteora.server.requests.places import Places
+from meteora.server.requests.call_limiter import CallLimiter
 from meteora.server.requests.request import Request
 from meteora.server.requests.stream_permissions import StreamPermissions
 from meteora.state.command import CommandKind, RequestId, named
@@ -68,7 +68,7 @@ class _Prepared(NamedTuple):
     """The result of an earlier attempt."""
 
 
-class _Given(NamedTuple):
+class _PlannedChange(NamedTuple):
     """A step of a caller's plan."""
 
     key: bytes
@@ -82,7 +82,7 @@ class HistoryService:
 
     def __init__(self, node: Node) -> None:
         self._node = node
-        self._reverting = Places("an undo from an archive", each=1, total=MAX_REVERTS)
+        self._reverting = CallLimiter("an undo from an archive", each=1, total=MAX_REVERTS)
 
     async def History(self, message: history_pb2.HistoryReq, request: Request) -> history_pb2.HistoryReply:  # noqa: N802  the name in the proto
         """List a page of changes."""
@@ -128,12 +128,12 @@ class HistoryService:
         permissions = request.permissions()
         with ExitStack() as held:
 
-            def take_place() -> None:
+            def acquire_slot() -> None:
                 held.enter_context(self._reverting.taken_by(permissions.caller()))
 
             try:
                 async with asyncio.timeout(RECEIVE_SECONDS) as timer:
-                    changes, planned_at = await _received(messages, permissions, take_place, timer)
+                    changes, planned_at = await _received(messages, permissions, acquire_slot, timer)
             except TimeoutError:
                 raise NotApplied("the plan has not arrived in time") from None
             prepared = await self._node.read_keyspace(
@@ -158,7 +158,7 @@ class HistoryService:
         if result is None:
             self._node.feature_level.ensure(LEVEL_OF_UNDO)
             deadline = request.next_deadline() + len(steps) * KEY_SECONDS + len(value) * BYTE_SECONDS
-            result = await self._node.keyspace.write(_KIND, value, deadline, request_id, needs_room=True)
+            result = await self._node.keyspace.write(_KIND, value, deadline, request_id, needs_space=True)
         if isinstance(result.effect, Effect):
             request.note_effect(result.effect)
             if result.effect.changes:
@@ -248,15 +248,15 @@ def _prepare(  # noqa: PLR0917  every query takes the last two
 async def _received(
     messages: AsyncIterator[history_pb2.RevertReq],
     permissions: StreamPermissions,
-    take_place: Callable[[], None],
+    acquire_slot: Callable[[], None],
     timer: asyncio.Timeout,
-) -> tuple[list[_Given], int]:
+) -> tuple[list[_PlannedChange], int]:
     """Receive a plan and its `planned_at`. Fail at the first key that exceeds a limit or is not permitted.
 
-    `take_place` is called at the first permitted key, so an unauthorized caller can't occupy a slot. Only the message
+    `acquire_slot` is called at the first permitted key, so an unauthorized caller can't occupy a slot. Only the message
     size limits a value, because it may have been stored under a higher `--max-request-bytes`.
     """
-    changes: list[_Given] = []
+    changes: list[_PlannedChange] = []
     size_bytes, began_at = 0, asyncio.get_running_loop().time()
     async for message in messages:
         for each in message.changes:
@@ -267,8 +267,8 @@ async def _received(
             if not permissions.caller().may(Access.READWRITE, each.key):
                 raise permissions.refusal(_REFUSAL)
             if not changes:
-                take_place()
-            changes.append(_Given(each.key, None if each.deletes else each.value, each.mod_revision))
+                acquire_slot()
+            changes.append(_PlannedChange(each.key, None if each.deletes else each.value, each.mod_revision))
             size_bytes += 2 * len(each.key) + len(each.value)
             ensure_small(len(changes), size_bytes, 0)
         if message.planned_at:
@@ -277,7 +277,7 @@ async def _received(
     raise InvalidRequest("the last message of a plan needs planned_at")
 
 
-def _prepare_given(changes: Sequence[_Given], planned_at: int, view: View, revisions: Revisions) -> _Prepared:
+def _prepare_given(changes: Sequence[_PlannedChange], planned_at: int, view: View, revisions: Revisions) -> _Prepared:
     if max([planned_at, *(each.mod_revision for each in changes)]) > revisions.latest:
         raise InvalidRequest(f"the plan names a revision after the latest one, {revisions.latest}")
     steps = [Step(each.key, Action.REVERT, b"", each.mod_revision) for each in changes]

@@ -12,7 +12,7 @@ from meteora.observability.tally import MAX_PREFIX_BYTES, Grouping
 from meteora.pb import inspection_pb2 as pb
 from meteora.server.activity.record import caller_fields
 from meteora.server.activity.sample import Client, Sample
-from meteora.server.requests.places import Places
+from meteora.server.requests.call_limiter import CallLimiter
 from meteora.server.requests.request import Request
 from meteora.state.keyspace.usage import Usage
 from meteora.state.users import Access
@@ -32,8 +32,8 @@ class InspectionService:
         """`watchers` maps the open watch streams to their requests."""
         self._node = node
         self._watchers = watchers
-        self._counting = Places("du", each=MAX_AT_ONCE, total=2 * MAX_AT_ONCE)
-        self._sampling = Places("top", each=MAX_AT_ONCE, total=0)
+        self._counting = CallLimiter("du", each=MAX_AT_ONCE, total=2 * MAX_AT_ONCE)
+        self._sampling = CallLimiter("top", each=MAX_AT_ONCE, total=0)
 
     async def Usage(self, message: pb.UsageReq, request: Request) -> AsyncIterator[pb.UsageReply]:  # noqa: N802  the name in the proto
         """Count keys and bytes by prefix."""
@@ -68,7 +68,7 @@ class InspectionService:
                 await asyncio.sleep(message.milliseconds / 1000)
             finally:
                 request.journal.samplers.remove(sample.take)
-        if not permissions.caller().may_everything:
+        if not permissions.caller().has_full_access:
             raise permissions.refusal("has lost the role root")
         return pb.TopReply(
             node_id=self._node.node_id,

@@ -54,7 +54,7 @@ class KvService:
             return self._replies.elsewhere(kv_pb2.PutReply())
         result = await queue_write(self._node, request, write)
         request.note_result(result)
-        if not write.tells_revision:
+        if not write.returns_revision:
             return self._replies.written()
         (revision,) = await kept_revisions(self._node, request, [write]) if result is None else [result.revision]
         return self._replies.written_at(revision)

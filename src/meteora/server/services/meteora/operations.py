@@ -13,12 +13,12 @@ from meteora.node.node import Node
 from meteora.node.requests.keyspace_changes import Written
 from meteora.pb import kv_pb2
 from meteora.server.requests.request import Request
-from meteora.server.services.fields import Fields, Unusual, parsed
+from meteora.server.services.fields import Fields, NonCanonical, parsed
 from meteora.state.command import CommandKind, named
-from meteora.state.kept_results import MAX_RESULTS_OF_CLIENT, read_revisions
+from meteora.state.kept_results import MAX_RESULTS_PER_CLIENT, read_revisions
 from meteora.state.users import Access
 
-KEPT_REVISIONS: Final = MAX_RESULTS_OF_CLIENT // 2
+KEPT_REVISIONS: Final = MAX_RESULTS_PER_CLIENT // 2
 """Number of a client's puts and deletes whose revisions are stored for retries.
 
 The count starts at the client's oldest unfinished write. Storing more could evict that write's result.
@@ -59,13 +59,13 @@ def ensure_may_read(request: Request, key: bytes) -> None:
 class Write:
     """A `PutReq` or a `DeleteReq`."""
 
-    __slots__ = ("is_put", "key", "request_id", "tells_revision", "value")
+    __slots__ = ("is_put", "key", "request_id", "returns_revision", "value")
 
     def __init__(self, is_put: bool) -> None:
         self.is_put = is_put
         self.key = self.value = b""
         self.request_id: tuple[int, int, int, bool] | None = None
-        self.tells_revision = False
+        self.returns_revision = False
 
     @property
     def is_retry(self) -> bool:
@@ -76,7 +76,7 @@ class Write:
 def write_of(message: Any, is_put: bool) -> Write:
     """Convert a batch's decoded `PutReq` or `DeleteReq` to a `Write`."""
     write = Write(is_put)
-    write.key, write.tells_revision = message.key, message.tell_revision
+    write.key, write.returns_revision = message.key, message.tell_revision
     if is_put:
         write.value = message.value
     if message.HasField("request_id"):
@@ -106,9 +106,9 @@ def _write(fields: Fields, is_put: bool) -> Write:
         elif field == (_PUT_REQUEST_ID if is_put else _DELETE_REQUEST_ID):
             write.request_id = _request_id(fields.message())
         elif field == (_PUT_TELL_REVISION if is_put else _DELETE_TELL_REVISION):
-            write.tells_revision = fields.unsigned() != 0
+            write.returns_revision = fields.unsigned() != 0
         else:
-            raise Unusual
+            raise NonCanonical
     return write
 
 
@@ -116,7 +116,7 @@ def _request_id(fields: Fields) -> tuple[int, int, int, bool]:
     numbers = [0] * 5
     while field := fields.next():
         if field >= len(numbers):
-            raise Unusual
+            raise NonCanonical
         numbers[field] = fields.unsigned()
     _, client_id, sequence, first_outstanding, retry = numbers
     return client_id, sequence, first_outstanding, retry != 0
@@ -146,7 +146,7 @@ def queue_write(node: Node, request: Request, write: Write) -> Written:
     if write.request_id is not None:
         kind = CommandKind.PUT if write.is_put else CommandKind.DELETE
         _, sequence, first_outstanding, _ = write.request_id
-        keeps_result = write.tells_revision and sequence - first_outstanding < KEPT_REVISIONS and node.revision > 0
+        keeps_result = write.returns_revision and sequence - first_outstanding < KEPT_REVISIONS and node.revision > 0
         return node.write(named(kind, write.request_id, key, value, None, keeps_result=keeps_result), deadline, client)
     return node.put(key, value, deadline, client) if write.is_put else node.delete(key, deadline, client)
 

@@ -22,7 +22,7 @@ CACHED_KEYS: Final = 16_384
 CACHED_BYTES: Final = 8 << 20
 """Bytes of keys and versions at which a generation is full."""
 
-KEYS_IN_STEP: Final = 16
+KEYS_PER_STEP: Final = 16
 """Keys scanned between two calls to `step`."""
 
 
@@ -41,14 +41,14 @@ class LatestVersions:
         """Large values written by this batch, by record key."""
         self.scanned: dict[tuple[bytes, bytes], list[tuple[bytes, bytes]]] = {}
         """Records prefetched for this batch, by range bounds."""
-        self.step: Callable[[], None] = go_on
+        self.step: Callable[[], None] = no_op
         """Callback that scans invoke periodically."""
         self._is_long = False
 
     def begin(self, keys: Iterable[bytes], step: Callable[[], None] | None) -> None:
         """Start a batch and load the versions of `keys` into `recent`. For `step`, see `Keyspace.begin`."""
         self._is_long = step is not None
-        self.step = step or go_on
+        self.step = step or no_op
         recent, older = self.recent, self._older
         missing = [key for key in keys if key not in recent]
         if not missing:
@@ -88,7 +88,7 @@ class LatestVersions:
         known = self.scanned.get((lower, upper))
         for count, (record_key, record) in enumerate(self.records.scan(lower, upper) if known is None else known, 1):
             yield record_key[1:], record
-            if not count % KEYS_IN_STEP:
+            if not count % KEYS_PER_STEP:
                 step()
 
     def value(self, key: bytes, record: bytes) -> bytes:
@@ -115,5 +115,5 @@ class LatestVersions:
         self._older, self.recent, self.recent_bytes = {}, {}, 0
 
 
-def go_on() -> None:
+def no_op() -> None:
     """Do nothing. This is the default `step` callback."""

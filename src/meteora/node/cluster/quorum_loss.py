@@ -15,7 +15,7 @@ from meteora.raft import RawNode
 from meteora.raft.errors import InvariantViolation
 from meteora.storage.raft_log import RaftLog
 
-PATIENCE_TIMEOUTS: Final = 5
+WARN_AFTER_TIMEOUTS: Final = 5
 """Election timeouts without a leader before the first warning. An election takes one or two."""
 
 REPEAT_SECONDS: Final = 60.0
@@ -30,17 +30,17 @@ def end_of(log: RaftLog) -> str:
     return f"its log ends at entry {last_index}, of term {log.term(last_index)}"
 
 
-def report_broken_rule(log: RaftLog, failed: "asyncio.Future[None]") -> None:
+def log_invariant_violation(log: RaftLog, failed: "asyncio.Future[None]") -> None:
     """Log the last log position after a Raft invariant violation, which old copies on a quorum can cause."""
     if not failed.cancelled() and isinstance(failed.exception(), InvariantViolation):
         _log.error("Raft invariant violated", position=end_of(log))
 
 
-class LostMajority:
+class QuorumLossWarning:
     """The check for a leaderless node that can't reach a quorum. Times are event loop times in seconds."""
 
     def __init__(self, settings: NodeSettings, raw: RawNode, log: RaftLog) -> None:
-        self._patience_ticks = PATIENCE_TIMEOUTS * settings.election_ticks
+        self._max_wait_ticks = WARN_AFTER_TIMEOUTS * settings.election_ticks
         self._raw = raw
         self._log = log
         self._leaderless_ticks = 0
@@ -52,7 +52,7 @@ class LostMajority:
             self._leaderless_ticks, self._warn_at = 0, 0.0
             return
         self._leaderless_ticks += 1
-        if self._leaderless_ticks < self._patience_ticks or now < self._warn_at:
+        if self._leaderless_ticks < self._max_wait_ticks or now < self._warn_at:
             return
         configuration = self._raw.configuration
         missing = configuration.all_voters.intersection(disconnected())

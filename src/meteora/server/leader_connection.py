@@ -14,13 +14,13 @@ from meteora.server.requests.errors import error_of
 from meteora.server.requests.gate import AUTHORIZATION_KEY
 from meteora.transport.dialler import Dialler
 
-LOOK_SECONDS: Final = 0.05
+CHECK_INTERVAL_SECONDS: Final = 0.05
 """Seconds between checks for a leader change while a call is in flight."""
 
 _T = TypeVar("_T")
 
 
-async def while_it_leads(node: Node, call: Awaitable[_T]) -> _T:
+async def cancel_on_leader_change(node: Node, call: Awaitable[_T]) -> _T:
     """Return the result of a call to the leader. Cancel it and raise `NotApplied` if the leader changes."""
     asked_of = node.leader_id, node.term
     asking = asyncio.ensure_future(call)
@@ -28,7 +28,7 @@ async def while_it_leads(node: Node, call: Awaitable[_T]) -> _T:
         while not asking.done():
             if (node.leader_id, node.term) != asked_of:
                 raise NotApplied("the leader changed before it responded: try again")
-            await asyncio.wait([asking], timeout=LOOK_SECONDS)
+            await asyncio.wait([asking], timeout=CHECK_INTERVAL_SECONDS)
         return asking.result()
     finally:
         if not asking.done():
@@ -36,7 +36,7 @@ async def while_it_leads(node: Node, call: Awaitable[_T]) -> _T:
             await asyncio.gather(asking, return_exceptions=True)
 
 
-class LeaderLine:
+class LeaderConnection:
     """A reusable connection to the current leader, for one call at a time. Calls raise `RequestError`."""
 
     def __init__(self, dialler: Dialler, authorization: Callable[[], str]) -> None:

@@ -3,21 +3,21 @@
 import pytest
 
 from meteora.errors import Overloaded
+from meteora.server.requests.call_limiter import CallLimiter
 from meteora.server.requests.caller import Caller, Kind
-from meteora.server.requests.places import Places
 
-ROOT = Caller(Kind.USER, user="root", may_everything=True)
+ROOT = Caller(Kind.USER, user="root", has_full_access=True)
 ALICE, BOB, CAROL = (Caller(Kind.USER, user=name) for name in ("alice", "bob", "carol"))
 
 
 def test_user_has_a_limit_of_its_own() -> None:
-    places = Places("work", each=1, total=2)
+    places = CallLimiter("work", each=1, total=2)
     with places.taken_by(ALICE), pytest.raises(Overloaded), places.taken_by(ALICE):
         pass
 
 
 def test_users_share_a_limit_that_leaves_out_root() -> None:
-    places = Places("work", each=1, total=2)
+    places = CallLimiter("work", each=1, total=2)
     with places.taken_by(ALICE), places.taken_by(BOB):
         with pytest.raises(Overloaded), places.taken_by(CAROL):
             pass

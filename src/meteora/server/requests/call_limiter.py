@@ -11,7 +11,7 @@ from meteora.errors import Overloaded
 from meteora.server.requests.caller import Caller
 
 
-class Places:
+class CallLimiter:
     """The concurrency slots of one method on one node."""
 
     def __init__(self, work: str, *, each: int, total: int) -> None:
@@ -19,24 +19,24 @@ class Places:
         self._work = work
         self._each = each
         self._total = total
-        self._of_users: Counter[str] = Counter()
-        self._of_others = 0
+        self._calls_by_user: Counter[str] = Counter()
+        self._non_root_calls = 0
         """Number of running calls by non-root users."""
 
     @contextmanager
     def taken_by(self, caller: Caller) -> Iterator[None]:
         """Hold a slot during a block. Raises `Overloaded`. With auth disabled, all callers count as one root user."""
-        user, is_other = caller.user, int(not caller.may_everything)
-        if self._of_users[user] >= self._each or (is_other and self._of_others >= self._total):
+        user, is_other = caller.user, int(not caller.has_full_access)
+        if self._calls_by_user[user] >= self._each or (is_other and self._non_root_calls >= self._total):
             raise Overloaded(
                 f"this node is already running {self._work} for too many callers: cancel one call, or wait"
             )
-        self._of_users[user] += 1
-        self._of_others += is_other
+        self._calls_by_user[user] += 1
+        self._non_root_calls += is_other
         try:
             yield
         finally:
-            self._of_others -= is_other
-            self._of_users[user] -= 1
-            if not self._of_users[user]:
-                del self._of_users[user]
+            self._non_root_calls -= is_other
+            self._calls_by_user[user] -= 1
+            if not self._calls_by_user[user]:
+                del self._calls_by_user[user]
