@@ -12,7 +12,7 @@ from tests.mishaps.hosts import PATIENCE_SECONDS, Host, remove, system
 
 POLL_SECONDS = 0.2
 
-MAJORITY_ADVICE = "recover exactly one"
+MAJORITY_ADVICE = re.compile(r"recover exactly one|recover only the most up-to-date member")
 
 
 def bring_back(cluster: Cluster) -> None:
@@ -33,16 +33,16 @@ def _needs_recovery(cluster: Cluster) -> bool:
     """Return whether a log advises a recovery, and its condition holds: no majority can return with its data."""
     if not cluster.has_old_majority:
         return False
-    advisers = [host for host in cluster.hosts if MAJORITY_ADVICE in host.node.output_since_start]
+    advisers = [host for host in cluster.hosts if MAJORITY_ADVICE.search(host.node.output_since_start)]
     return any(not host.node.is_running for host in advisers) or (bool(advisers) and not cluster.has_leader())
 
 
 def _follow_advice(cluster: Cluster, host: Host) -> None:
     line = host.node.output_since_start.splitlines()[-1]
-    if cluster.has_old_majority and MAJORITY_ADVICE in line:
+    if cluster.has_old_majority and MAJORITY_ADVICE.search(line):
         return
     # A removed node that has heard a leader ends as after a stop, so its advice is not its last line.
-    if host.node.wait() == 0 and "to join anew, start it with -p" in host.node.output_since_start:
+    if host.node.wait() == 0 and "no longer a member; to rejoin, start it with -p" in host.node.output_since_start:
         cluster.note(f"start the removed {host} again")
         host.node.start()
         return
@@ -99,12 +99,12 @@ def _free_space(cluster: Cluster, host: Host, line: str) -> None:
 
 
 CURES = {
-    "no longer leads to the data directory": _restore_path,
+    "no longer points to the data directory": _restore_path,
     "`chown -R": _chown,
-    "make room": _free_space,
+    "free up disk space": _free_space,
     "meteora leave -i": _replace,
     "meteora add-member": _announce,
-    "start it with an empty directory": _join_empty,
+    "start (it|the node) with an empty directory": _join_empty,
 }
 """The cure for each pattern in a node's last line. The first match counts."""
 

@@ -135,7 +135,7 @@ class ArchivedCluster(Cluster):
                 cluster_id = int(found[1], 16)
             elif found := re.match(r"  timeline ([\w-]+)", row):
                 location = ARCHIVE / found[1]
-            elif found := re.match(r"  from revision (\d+) of (\S+) to revision (\d+) of (\S+)", row):
+            elif found := re.match(r"  from revision (\d+) at (\S+) to revision (\d+) at (\S+)", row):
                 # Two histories of one cluster have the same revisions, so only the time tells them apart.
                 begin, end = (datetime.fromisoformat(each).timestamp() for each in found.group(2, 4))
                 seen = [each for each in self._sightings if each.cluster_id == cluster_id]

@@ -86,7 +86,7 @@ def move(cluster: Cluster, host: Host, chance: Random) -> None:
 def copy(cluster: Cluster, host: Host, chance: Random) -> None:
     """A copy is started beside its member. The operator then opens it as the manual says."""
     directory = host.snapshot()
-    _assert_refused(host.twin(directory, OTHER_PORTS), f"is a copy of that of {host}")
+    _assert_refused(host.twin(directory, OTHER_PORTS), f"is a copy of the directory of {host}")
     recovered = cluster.command("recover", "--force-new-cluster", "--yes", "-d", directory)
     assert recovered.returncode == 0, recovered.stderr
     alone = host.process("copy", "-d", str(directory), port_offset=OTHER_PORTS)
@@ -178,7 +178,7 @@ def exchange(cluster: Cluster, host: Host, chance: Random) -> None:
         each.node.wait(PATIENCE_SECONDS)
     with unharmed(host.volume, other.volume):
         for each, owner in pairs:
-            _assert_refused(each.node, f"belongs to {owner}")
+            _assert_refused(each.node, f"belongs to {owner}, and this is")
     for each, _ in pairs:
         each.unmount()
         each.mount(each.volume)

@@ -73,7 +73,7 @@ def _replace(cluster: SwapCluster, host: SwapHost, line: str) -> None:
     for member in cluster.etcdctl("member", "list").splitlines():
         if host.peer_url in member:
             cluster.etcdctl("member", "remove", member.partition(",")[0])
-    if "its data of etcd" not in line:
+    if "its etcd data" not in line:
         remove(host.data)
     cluster.etcdctl("member", "add", f"m{host.number}", f"--peer-urls={host.peer_url}")
 

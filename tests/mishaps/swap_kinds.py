@@ -15,7 +15,7 @@ from tests.mishaps.swap_advice import finish_swap
 from tests.mishaps.swap_cluster import SwapCluster, SwapHost
 from tests.polling import wait_until
 
-STEPS = ("found etcd's data", "converting", "converted", "created a cluster", "set aside", "serving")
+STEPS = ("found etcd's data", "converting etcd's data", "converted", "created a cluster", "set aside", "serving")
 """Log lines of a swap, in their order."""
 
 

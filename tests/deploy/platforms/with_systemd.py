@@ -76,7 +76,7 @@ def test_backups(hosts: Hosts) -> None:
     *runbook, check = steps(PAGE, "Backups")
     hosts.follow(runbook, BACKUP_PLACES)
     wait_until_archived(hosts, hosts.put(1, "backed up"))
-    assert re.search(r"03:15.*meteora-\w+\.backup.*All files are whole", hosts[2].wait_for(check.commands), re.DOTALL)
+    assert re.search(r"03:15.*meteora-\w+\.backup.*All files are intact", hosts[2].wait_for(check.commands), re.DOTALL)
 
 
 def test_timer_takes_the_backup_that_a_host_has_missed(hosts: Hosts) -> None:
@@ -130,7 +130,7 @@ def test_recovery_from_the_fourth_of_five_nodes(hosts: Hosts) -> None:
     assert hosts.keys(5) == keys
     assert hosts[4].run(checksums("/var/lib/private/meteora.before-*")) == before[4]
     assert hosts[5].run(checksums("/var/lib/meteora/.before-*")) == before[5]
-    assert "no damage" in hosts[4].run("/opt/meteora/bin/meteora verify -d /var/lib/private/meteora.before-*")
+    assert "no corruption" in hosts[4].run("/opt/meteora/bin/meteora verify -d /var/lib/private/meteora.before-*")
 
 
 def test_shrink(hosts: Hosts) -> None:
