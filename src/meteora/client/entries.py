@@ -129,7 +129,7 @@ class Put:
     def __post_init__(self) -> None:
         if self.ttl_seconds is not None:
             if self.lease is not None or self.keep_lease:
-                raise ValueError("a key has one lease: give only one of lease, keep_lease and ttl_seconds")
+                raise ValueError("ttl_seconds can't be combined with lease or keep_lease")
             checked_seconds("ttl_seconds", self.ttl_seconds)
 
     def to_message(self) -> rpc_pb2.RequestOp:

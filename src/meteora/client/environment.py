@@ -48,4 +48,4 @@ def _password() -> str:
         raise ConfigurationError(f"the first line of {file} has no password")
     if password := _variable("METEORA_PASSWORD"):
         return password
-    raise ConfigurationError("the user has no password: set METEORA_PASSWORD or METEORA_PASSWORD_FILE")
+    raise ConfigurationError("no password was provided for the user: set METEORA_PASSWORD or METEORA_PASSWORD_FILE")

@@ -120,7 +120,7 @@ def activity_of(
         hosts=table("hosts"),
         prefixes=table("prefixes"),
         watches=tuple(sorted(watches, key=lambda each: each.revisions, reverse=True)[:limit]),
-        missing={each: reasons.get(at, "did not answer") for each, at in members.items() if each not in answered},
+        missing={each: reasons.get(at, "did not respond") for each, at in members.items() if each not in answered},
     )
 
 

@@ -37,7 +37,7 @@ class Credentials:
         """Load the TLS files. Raise `ConfigurationError` if they are unusable."""
         if (tls.cert_file is None) != (tls.key_file is None):
             given, missing = ("key", "certificate") if tls.cert_file is None else ("certificate", "key")
-            raise ConfigurationError(f"a client's {given} is given without its {missing}: TLS needs both")
+            raise ConfigurationError(f"a client {given} was specified without its {missing}: TLS needs both")
         self._files = [read_pem(Path(file)) if file else None for file in (tls.ca_file, tls.cert_file, tls.key_file)]
         self.context = _context(*self._files)
         # The program may change its working directory.
@@ -85,7 +85,7 @@ def target_of(endpoints: str | Sequence[str], tls: TlsConfig | None) -> Target:
         raise ConfigurationError("some endpoints use TLS and others don't: write https:// before all of them")
     if _HTTP in schemes and tls is not None:
         raise ConfigurationError(
-            "an endpoint begins with http://, which excludes TLS: write https://, or omit the TLS settings"
+            "an endpoint begins with http://, but TLS is configured: use https://, or omit the TLS settings"
         )
     plain = _plain_endpoints(endpoints)
     if tls is None and _HTTPS in schemes:

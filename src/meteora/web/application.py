@@ -120,7 +120,7 @@ class WebApplication:
         """Return a 404 or 405 response if the request has no handler, and None otherwise."""
         handlers = self._handlers.get(path)
         if handlers is None:
-            return text_response(404, "there is no such page")
+            return text_response(404, "page not found")
         if _handler_method(method) not in handlers:
             allowed = ", ".join(sorted({*handlers, *(["HEAD"] if "GET" in handlers else [])}))
             return text_response(405, f"this path accepts only {allowed}", (b"allow", allowed.encode()))

@@ -147,7 +147,9 @@ class Batch:
     def settle(self, results: Sequence[Any]) -> None:
         """Resolve each request's future with its result."""
         if len(results) != len(self.requests):
-            self.fail(Failure(AttemptOutcome.UNKNOWN, f"answered {len(results)} of {len(self.requests)} operations"))
+            self.fail(
+                Failure(AttemptOutcome.UNKNOWN, f"returned {len(results)} results for {len(self.requests)} operations")
+            )
             return
         for place, (request, result) in enumerate(zip(self.requests, results, strict=True)):
             answer = request[_ANSWER]

@@ -38,7 +38,9 @@ class AsyncFencedWriter(AsyncWriter):
             raise LockLost(f"lock {self.name} is lost: {FORKED}", self.lease_id)
         queue = as_bytes(f"{self.name}/")
         if any(as_bytes(write.key).startswith(queue) for write in checked_writes(writes)):
-            raise ValueError(printable(f"keys under {self.name}/ are the queue of lock {self.name}: write elsewhere"))
+            raise ValueError(
+                printable(f"keys under {self.name}/ are the queue of lock {self.name}: use a different prefix")
+            )
         try:
             return await super()._commit(writes, [self.held, *when])
         except Conflict as conflict:

@@ -84,7 +84,7 @@ class AsyncWriter:
         - `ttl_seconds`: expire the key after this time, never earlier.
         """
         if if_absent and if_revision is not None:
-            raise ValueError("a key that is absent has no revision: give if_absent or if_revision")
+            raise ValueError("if_absent and if_revision are mutually exclusive")
         put = Put(key, value, lease, ttl_seconds=ttl_seconds)
         return await self.transaction(put, when=_at(key, 0 if if_absent else if_revision))
 
@@ -136,7 +136,7 @@ class AsyncWriter:
                 return revision, leases
             for ttl, lease in leases.items():
                 self._calls.shared_leases.drop(ttl + extra_seconds, lease)
-        raise NotApplied(f"nothing was done: {LEASE_ATTEMPTS} leases were unusable before the put arrived")
+        raise NotApplied(f"nothing was done: the put's lease was lost or inaccessible in all {LEASE_ATTEMPTS} attempts")
 
     async def _shared_lease(self, ttl_seconds: float) -> SharedLease:
         calls, seconds = self._calls, lease_seconds(ttl_seconds)

@@ -73,9 +73,7 @@ def is_met(result: object) -> bool:
     if isawaitable(result) or isgenerator(result) or isasyncgen(result):
         if iscoroutine(result):
             result.close()
-        raise TypeError(
-            f"the condition has returned a {type(result).__name__}: it must return its result synchronously"
-        )
+        raise TypeError(f"the condition returned a {type(result).__name__}: it must return its result synchronously")
     return bool(result)
 
 

@@ -5,8 +5,9 @@ import warnings
 from typing import Final
 
 _EVENTLET: Final = (
-    "Meteora's AsyncClient, locks, leases, jobs, watches, mirrors and shared state don't work under eventlet's monkey"
-    " patch: use gevent or threads, as by `celery worker --pool gevent` or `gunicorn --worker-class gthread`"
+    "Meteora's AsyncClient, locks, leases, jobs, watches, mirrors and shared state don't work under eventlet's "
+    "monkey patch: use gevent or threads, for example `celery worker --pool gevent` or `gunicorn --worker-class "
+    "gthread`"
 )
 _UWSGI_WITHOUT_THREADS: Final = (
     "uWSGI stops Meteora's thread between requests, so locks expire and settings lag: start it with --enable-threads"

@@ -28,7 +28,7 @@ class Login:
     def __init__(self, username: str | None, password: str | None, *, has_certificate: bool = False) -> None:
         """Raise `ConfigurationError` for a username without a password, or the reverse."""
         if (username is None) != (password is None):
-            raise ConfigurationError("username and password go together: give both, or neither")
+            raise ConfigurationError("username and password must be set together")
         self._username = username
         self._password = password
         self._no_token = _FORCE_LOGIN_TOKEN if has_certificate and username is not None else ""

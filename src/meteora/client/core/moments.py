@@ -42,11 +42,13 @@ def past_time(at: Time, now: datetime) -> datetime:
         other = given.replace(fold=1).astimezone(UTC) if isinstance(at, str) and isinstance(given, datetime) else found
     except (ValueError, OverflowError):
         examples = "'15m ago', '1h30m ago', 14:30, '2026-03-01 14:30' or 2026-03-01T14:30:00Z"
-        raise ConfigurationError(f"{at!r} is not a time: expected one such as {examples}") from None
+        raise ConfigurationError(f"{at!r} is not a time: expected a value such as {examples}") from None
     if found > now + CLOCK_ERROR:
         raise ConfigurationError(f"{time_text(found)} is in the future: it is {time_text(now)} now")
     if other != found and other <= now:
-        raise ConfigurationError(f"the clocks changed around {at!r}: write {time_text(found)} or {time_text(other)}")
+        raise ConfigurationError(
+            f"{at!r} is ambiguous because of a clock change: write {time_text(found)} or {time_text(other)}"
+        )
     return found
 
 

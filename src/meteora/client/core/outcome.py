@@ -231,4 +231,4 @@ def failure_of_state(state: common_pb2.State) -> Failure | None:
         return Failure(AttemptOutcome.NOT_APPLIED, "is not the leader, and does not forward requests")
     if state == common_pb2.IO_ERROR:
         return Failure(AttemptOutcome.UNKNOWN, "its disk failed")
-    return Failure(AttemptOutcome.UNKNOWN, f"answered with state {state}, which this client does not know")
+    return Failure(AttemptOutcome.UNKNOWN, f"responded with unknown state {state}")

@@ -291,7 +291,7 @@ class Attempts:
                 f" {since(LEVEL_OF_REVISIONS)} ({attempt.endpoint} runs an older one)"
             )
         self._tried_this_round.add(attempt.endpoint)
-        reason = f"the cluster has no revisions yet: {status.older_members or 'they are about to be enabled'}"
+        reason = f"the cluster does not support revisions yet: {status.older_members or 'they are about to be enabled'}"
         self.failed(attempt, Failure(AttemptOutcome.NOT_APPLIED, reason), now_seconds)
 
     def is_answered(self, attempt: Attempt, reply: Answer | kv_pb2.Result, now_seconds: float) -> bool:

@@ -328,7 +328,7 @@ class Coordination:
         Setting the `stop` event cancels the campaign, and the call returns None. It does not interrupt `act`.
         """
         if inspect.isgeneratorfunction(act) or inspect.isasyncgenfunction(act):
-            raise TypeError("the function has a `yield`, so its body would run after its term")
+            raise TypeError("the function is a generator, so its body would run after its term has ended")
         term: Lock | None = None
         while True:
             try:
@@ -346,5 +346,7 @@ def _reject_coroutine(result: T) -> T:
     """Return the result of `act`. Reject a coroutine, which would run after the lock is released."""
     if inspect.iscoroutine(result):
         result.close()
-        raise TypeError("the function has returned a coroutine, which would run after its term: use `AsyncClient`")
+        raise TypeError(
+            "the function returned a coroutine, which would run after its term has ended: use `AsyncClient`"
+        )
     return result

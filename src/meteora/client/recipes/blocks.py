@@ -70,12 +70,12 @@ class _AsyncBlock(Hint, _AsyncGeneratorContextManager[T]):
 
 def warn_after_block(name: str) -> None:
     """Warn about a read from a mirror or shared state that no longer receives updates."""
-    warn(f"the block of this {name} has ended, so it may be stale: read it inside the block, or don't use `with`")
+    warn(f"this {name} may be stale, because its `with` block has ended: read it inside the block, or don't use `with`")
 
 
 def block_ended(name: str) -> NotApplied:
     """Return the error for waiting on a watch or mirror that no longer receives updates."""
-    return NotApplied(f"no further change will arrive: the block of this {name} has ended, or the client is closed")
+    return NotApplied(f"no further changes will arrive: this {name}'s `with` block has ended, or the client is closed")
 
 
 def block(statement: str) -> Callable[[Callable[P, Iterator[T]]], Callable[P, AbstractContextManager[T]]]:

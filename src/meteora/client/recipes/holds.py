@@ -124,7 +124,7 @@ class Holds(Generic[B]):
         if self.is_exiting():
             return
         if not self.is_used:
-            message = f"lock {self._name} was never taken: use it in a `with` block, or call `acquire`"
+            message = f"lock {self._name} was never acquired: use it in a `with` block, or call `acquire`"
             warnings.warn(message, ResourceWarning, stacklevel=2, source=self)
         elif any(each.way is not AcquireMethod.ACQUIRE and each.is_held for each in self._open):
             log_warning("releasing lock of garbage-collected handle", lock=self._name, remedy="use `with` or `acquire`")

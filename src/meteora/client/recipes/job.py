@@ -84,7 +84,7 @@ class Progress:
         asked = [(key, each) for each in when if (key := key_text(as_bytes(each.key))) in conflict.found]
         if not all(_holds(each, conflict.found[key]) for key, each in asked):
             return Conflict({key: conflict.found[key] for key, _ in asked})
-        why = "deleted" if conflict.found[self._key] is None else "put again, which makes a new job"
+        why = "deleted" if conflict.found[self._key] is None else "overwritten, which creates a new job"
         return LockLost(f"job {readable_key(self._key)} is lost: its key was {why}; nothing was done", self._lease_id)
 
 

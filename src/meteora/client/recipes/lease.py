@@ -57,7 +57,7 @@ RELEASE_SECONDS: Final = 1.0
 CLOSING_SECONDS: Final = 0.005
 """Polling interval in seconds while a closing client waits for its blocks, which may run on other event loops."""
 
-_STILL_OPEN: Final = "block still runs after losing its lease"
+_STILL_OPEN: Final = "block is still running after losing its lease"
 _CLOSED: Final = "the client was closed"
 _ENDED: Final = "its block has ended"
 _LOOP_ENDED: Final = "its event loop has ended; use `Client` for a lock or lease that outlasts a loop"
@@ -285,7 +285,7 @@ class HeldLease(AsyncLease):
         is_unseen = self._is_unattended or self.is_acquired_by_thread
         if is_unseen and not (self._is_reported or self.seconds_left or self._why_lost in {_CLOSED, _ENDED}):
             self._is_reported = True
-            log_warning("a lock is lost" if self.lock_name else "a lease is lost", cause=self._lost())
+            log_warning("lock was lost" if self.lock_name else "lease was lost", cause=self._lost())
 
     @property
     def is_elsewhere(self) -> bool:

@@ -157,7 +157,7 @@ class _Acquisition:
             await self._back_off(error)
         elif isinstance(error, OutcomeUnknown):
             # Even if the key was put, it is deleted with the lease.
-            raise NotApplied(f"lock {self._name} was not taken: no answer within {seconds:.1f} s") from error
+            raise NotApplied(f"lock {self._name} was not acquired: no answer within {seconds:.1f} s") from error
         else:
             raise error
 
@@ -166,7 +166,7 @@ class _Acquisition:
         if self._calls.pool.is_closed:
             raise error
         if self._calls.clock() >= self._waits_until:
-            raise LockBusy(f"lock {self._name} could not be taken in time: {error}") from error
+            raise LockBusy(f"lock {self._name} could not be acquired in time: {error}") from error
         await self._calls.pool.pause(RETRY_SECONDS)
 
     async def lock(self, lease: AsyncLease) -> AsyncLock:
@@ -230,7 +230,9 @@ class _Acquisition:
         async with self._calls.pool.turn(as_bytes(f"{self._name}/"), TURN_SECONDS):
             while not isinstance(found := await self._put_if_none_after(found, lease), AsyncLock):
                 if self._calls.clock() >= deadline:
-                    raise LockBusy(f"lock {self._name} could not be taken in time: other clients were faster")
+                    raise LockBusy(
+                        f"lock {self._name} could not be acquired in time because of contention with other clients"
+                    )
         return found
 
     async def _put_if_none_after(self, revision: int, lease: AsyncLease) -> AsyncLock | int:

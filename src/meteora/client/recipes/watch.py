@@ -153,7 +153,7 @@ class ChangeStream(AsyncChanges):
             self._failures, self.obstacle = 0, None
             return self._take(response)
         if response is not None or stream.is_over:
-            self._failed(response or Failure(AttemptOutcome.NOT_APPLIED, "the node has ended the watch"))
+            self._failed(response or Failure(AttemptOutcome.NOT_APPLIED, "the node closed the watch"))
         return None
 
     def pin_cluster(self) -> None:
