@@ -92,7 +92,7 @@ class Batch:
     """The requests in one message."""
 
     def __init__(self, calls: AsyncCalls, method: Method[Any, Any], requests: list[Request]) -> None:
-        """Create a batch. `method` stands for the kind of its requests: write, read or serializable read."""
+        """Create a batch. `method` determines the request type: write, read or serializable read."""
         self.requests = requests
         self.cancel: Callable[[], None] | None = None
         """A function that cancels the RPC; None if the batch is not in flight."""
@@ -297,7 +297,7 @@ class _Queue:
                 batch.cancel = calls.pool.begin(
                     self._endpoint, *batch.message(), left_seconds, on_result, spare_seconds
                 )
-            except Exception as error:  # noqa: BLE001  the waiting callers get it
+            except Exception as error:  # noqa: BLE001  re-raised in the waiting callers
                 batch.abort(error)
                 return
         if batch.cancel is None:
@@ -308,7 +308,7 @@ class _Queue:
     def _handle_result(self, batch: Batch, result: Reply | CallFailed | Failure) -> None:
         try:
             self._settle(batch, result)
-        except Exception as error:  # noqa: BLE001  as above
+        except Exception as error:  # noqa: BLE001  re-raised in the waiting callers
             batch.abort(error)
         self._end(batch)
 
@@ -383,7 +383,7 @@ class BatchingCalls(AsyncCalls):
             raise
         if not isinstance(result, Unserved):
             return result
-        # `call` logs in when it gets the same rejection.
+        # Omit an auth failure, so that `call` resends the request and then logs in.
         return FirstAttempt(
             now, endpoint, None if self.login.is_needed(result.failure) else result.failure, result.name
         )

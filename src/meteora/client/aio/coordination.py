@@ -158,9 +158,9 @@ class AsyncCoordination:
         can't reach the cluster for `ttl_seconds`, another client can acquire the lock. Before that happens, the client
         cancels the block and raises `LockLost`. Other clients can read `value` with `leader`.
 
-        Entering the block waits until the lock is free. Raises `LockBusy` after `wait_seconds`, or `timeout_seconds`
-        later if no node responds, or immediately if this task already holds the lock. Lock names must not be nested,
-        such as `a` and `a/b`.
+        Entering the block waits until the lock is free, and raises `LockBusy` after `wait_seconds`. If no node
+        responds, it can take `timeout_seconds` longer to fail. Locks are not reentrant: a task that already holds the
+        lock gets `LockBusy` immediately. Lock names must not be nested, such as `a` and `a/b`.
 
         To use the lock without a block, call `acquire` on the returned handle, and `release` on the acquired lock.
         """

@@ -22,8 +22,8 @@ class AsyncFencedWriter(AsyncWriter):
         self.key = key or queue_key(name, lease_id)
         """The holder's key in the lock's queue."""
         self.fence = fence
-        """The fencing token, which is higher than that of every earlier holder. An external resource can reject tokens
-        lower than the highest it has seen.
+        """The fencing token. For an exclusive lock, it is higher than that of every earlier holder, so an external
+        resource can reject tokens lower than the highest it has seen.
         """
         self._home = OwnerProcess()
 

@@ -36,7 +36,7 @@ MAX_PAUSE_SECONDS: Final = 2.0
 MAX_CONFLICTS: Final = 500
 """Conflict count at which an update fails, once its timeout has passed. 100 contending clients stay far below it."""
 MAX_SLOW_CONFLICTS: Final = 30
-"""The conflict limit for an update whose `change` calls alone exceed the timeout. It can't beat a faster writer."""
+"""The lower conflict limit once `change` calls alone have used up the timeout. Faster writers starve such an update."""
 LEASE_ATTEMPTS: Final = 3
 """Maximum number of leases that a put with a TTL tries. A lease may expire before the put arrives."""
 

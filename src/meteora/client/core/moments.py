@@ -62,5 +62,5 @@ def _parsed(text: str, now: datetime) -> datetime | timedelta:
 
 
 def time_text(moment: datetime) -> str:
-    """Format a time in the local zone for `past_time`. Round up to a second, so that it never precedes its write."""
+    """Format a local time for `past_time`. Round up to a second, so that a write's timestamp includes the write."""
     return (moment + timedelta(microseconds=-moment.microsecond % 1_000_000)).astimezone().isoformat()

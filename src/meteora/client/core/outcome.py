@@ -56,7 +56,7 @@ class Failure:
     outcome: AttemptOutcome
     reason: str
     error: type[RequestError] = NotApplied
-    """The error for a REFUSED request; other outcomes don't use it."""
+    """The exception type to raise for a `REFUSED` request, or if `ask_all` fails at every endpoint."""
     is_permanent: bool = False
     """Whether a retry at the same endpoint would also fail, because of a certificate or TLS mismatch."""
     is_foreign: bool = False
@@ -127,7 +127,7 @@ _TOO_LONG: Final = "message larger than max"
 """A substring of the error that both RPC servers return when a request exceeds the gRPC message size limit."""
 
 _UNSERVED: Final = frozenset({StatusCode.UNIMPLEMENTED, StatusCode.PERMISSION_DENIED, StatusCode.UNAUTHENTICATED})
-"""Codes that reject the connection's user or service: another address may serve the request."""
+"""Status codes that mean that this endpoint does not serve the request, although another one may."""
 
 
 def not_connected(error: BaseException | str) -> Failure:
@@ -178,7 +178,7 @@ def failure_of_status(code: StatusCode, details: str, outcome: str | None) -> Fa
 
 
 def _refusal(code: StatusCode, details: str, outcome: str | None) -> type[RequestError] | None:
-    """Return the exception type for a permanent failure; None if a retry may succeed."""
+    """Return the exception type for a recognized permanent rejection, or None for any other status."""
     if details in _OF_ETCD:
         return _OF_ETCD[details]
     if code in _REFUSALS:

@@ -90,7 +90,7 @@ class _Links:
         return None
 
     def dial(self, endpoint: str, begin: Callable[[], Coroutine[Any, Any, NodeConnection | Exception]]) -> Dial:
-        """Return the pending connection attempt. Start a new one if there is none or it is stuck, as in DNS."""
+        """Return the pending connection attempt. Start a new one if there is none or it has timed out."""
         dial, begun_seconds = self._dials.get(endpoint, (None, 0.0))
         if dial is None or dial.done() or monotonic() - begun_seconds > DIAL_SECONDS:
             dial = _start_in(self.dialling, begin())
@@ -304,7 +304,7 @@ class AsyncPool(AsyncSender[NodeConnection]):
         return dict(zip(endpoints, await asyncio.gather(*attempts), strict=True))
 
     async def close(self) -> None:
-        """Wait for cleanup tasks, then close all connections and stop all tasks and threads. Idempotent."""
+        """Wait for cleanup tasks, cancel other tasks, close connections, and wait briefly for threads. Idempotent."""
         links = self._links()
         if links.finishing:
             await asyncio.wait(links.finishing)

@@ -187,7 +187,7 @@ class BlockingPool(Sender[BlockingConnection]):
         self._on_lost()
 
     def _dial(self, links: _Links, endpoint: str) -> _Dial:
-        """Return the pending connection attempt. Start a new one if there is none or it is stuck, as in DNS."""
+        """Return the pending connection attempt. Start a new one if there is none or it has timed out."""
         with links.dialling:
             dial = links.dials.get(endpoint)
             if dial is None or dial.done.is_set() or monotonic() - dial.begun_seconds > DIAL_SECONDS:

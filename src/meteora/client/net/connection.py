@@ -22,8 +22,8 @@ from meteora.rpc.wire.status import CallFailed
 KEEPALIVE_SECONDS: Final = 1.5
 """Seconds without data before a keepalive ping, and the timeout for the ping's response.
 
-Detection takes at most three times this long, which is less than the default request timeout. So a dead peer delays a
-request, but does not make it fail. A ping queued behind uploads also gets their transfer time.
+Detecting a dead peer takes up to three times this long, which leaves time to fail over within the default request
+timeout. A ping queued behind uploads also gets their transfer time.
 """
 
 STALL_SECONDS: Final = 1.0

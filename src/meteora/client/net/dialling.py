@@ -24,7 +24,7 @@ from meteora.http2.dialling import ATTEMPT_DELAY_SECONDS, Address, cause_of, int
 T = TypeVar("T")
 
 DIAL_SECONDS: Final = 3.0
-"""Connect timeout per address in seconds. TCP retransmits a lost SYN after one second."""
+"""Base timeout in seconds for connecting, and for handshakes. TCP retransmits a lost SYN after one second."""
 
 JOIN_SECONDS: Final = 1.0
 """Maximum seconds that `close` waits for threads. Only a name lookup takes longer, because it can't be interrupted."""

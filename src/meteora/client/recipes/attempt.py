@@ -31,7 +31,7 @@ from meteora.errors import NoRoom, OutcomeUnknown, RequestError
 from meteora.pb.etcd import rpc_pb2
 
 MAX_PAUSE_SECONDS: Final = 300
-"""Maximum backoff in seconds. The backoff starts at two seconds, the minimum lease TTL, and doubles each time."""
+"""Maximum backoff in seconds. The backoff doubles from two seconds, which is the default minimum lease TTL."""
 
 ATTEMPTS_SECONDS: Final = 7 * 24 * 3600
 """TTL of the attempt count in seconds. A client that deletes a job directly leaves the count behind."""
@@ -104,7 +104,10 @@ class Attempt:
             await self._delete_count()
 
     async def fail(self, error: BaseException) -> None:
-        """Record a failed attempt. Suppress request errors, so that the application sees the original `error`."""
+        """Record a failed attempt, unless its block lost the claim or the process is exiting.
+
+        Suppress request errors, so that the application sees the original `error`.
+        """
         is_cancelled = isinstance(error, asyncio.CancelledError)
         if self.progress.has_begun and (not self.job.seconds_left or (is_stop(error) and not is_cancelled)):
             return

@@ -118,7 +118,7 @@ class _Loop:
 
     @property
     def can_wait(self) -> bool:
-        """Whether the caller can block on the loop. A forked child can't, nor can a finalizer on its thread."""
+        """Whether the caller can block on the loop. False in a forked child, and on the running loop's own thread."""
         return self._home.is_here and (self.ended.is_set() or self._thread_id != threading.get_ident())
 
     def call(self, callback: Callable[[], object]) -> None:

@@ -86,7 +86,7 @@ class ClientLoop(asyncio.SelectorEventLoop, _Unlogged):
         return monotonic()
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
-        """Log an error from a worker thread. The garbage collector can call this method from any thread."""
+        """Queue an error for logging in a worker thread. The garbage collector can call this from any thread."""
         with suppress(RuntimeError):  # The loop is closed.
             self.call_soon_threadsafe(self.logs.add, partial(super().default_exception_handler, context))
 

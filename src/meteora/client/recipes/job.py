@@ -61,7 +61,7 @@ class Progress:
         return next((write for write in checked_writes(writes) if as_bytes(write.key) == as_bytes(self._key)), None)
 
     def with_record(self, writes: Sequence[Write]) -> Sequence[Write]:
-        """Append the attempt count if `writes` put the job's key, because a count older than the key is ignored."""
+        """Append the attempt count, if it fits, when `writes` put the job's key. An older count would be ignored."""
         return (
             [*writes, self.record] if isinstance(self.change_in(writes), Put) and len(writes) < MAX_WRITES else writes
         )
