@@ -40,7 +40,7 @@ async def check_etcd(client: "AsyncClient", command: tuple[str, ...]) -> int:
 
     This dry run downloads a snapshot of each voter to TMPDIR and runs the migration checks on the snapshots. If you
     pass etcd's COMMAND after --, it also checks the flags, the ETCD_ variables and this host's files. The exit status
-    is 1 if it finds a blocker.
+    is 1 if it finds an obstacle.
     """
     from meteora.migrate.etcd_members import fetch_members  # noqa: PLC0415  slow import
     from meteora.server.swap.forecast import Forecast, check_cluster  # noqa: PLC0415  slow import
@@ -68,10 +68,11 @@ async def check_etcd(client: "AsyncClient", command: tuple[str, ...]) -> int:
     if wants_json():
         write_json(facts=facts, unseen=unseen, obstacles=obstacles)
     else:
-        for label, lines in (("", facts), ("not checked: ", unseen), ("blocker: ", obstacles)):
+        # Scripts match these labels.
+        for label, lines in (("", facts), ("not seen: ", unseen), ("obstacle: ", obstacles)):
             for line in lines:
                 write_line(label + line)
-    write_line("Fix the blockers before migrating." if forecast.obstacles else "No blockers found.")
+    write_line("Fix the obstacles before migrating." if forecast.obstacles else "No obstacle found.")
     return FAILED if forecast.obstacles else SUCCESS
 
 

@@ -123,7 +123,7 @@ class Agreement:
             return join
         if self._pledge.ballot and not self._is_released(standings):
             return Wait(
-                f"this node has chosen the data of {self._name(self._pledge.member_id)}, which is not serving yet"
+                f"this node has chosen the data of {self._name(self._pledge.member_id)}, which is not ready yet"
             )
         if refusal := obstacle or self._foreign_cluster(replies) or self._conflict(others) or self._loss(standings):
             self._refuse(refusal)
