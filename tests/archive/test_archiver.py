@@ -172,7 +172,7 @@ def test_archive_goes_on_when_its_disk_is_mounted_late(site: Site, caplog: pytes
     away = site.root.rename(site.folder / "unmounted")
     caplog.clear()
     with site.archiving():
-        assert "a new archive begins" in caplog.text
+        assert "starting a new archive" in caplog.text
         site.wait_for_leases(set())
         site.put("second")
         site.root.rename(site.folder / "hidden")
@@ -277,7 +277,7 @@ def test_other_cluster_is_refused(site: Site, tmp_path: Path, free_port: Callabl
     with served_cluster(tmp_path / "other", free_port, 1) as other:
         for command in (("archive", site.url), ("undo", "--from-archive", site.url, "--prefix", "", "--to", "1")):
             result = meteora(*command, "-a", other.nodes[0].config.kv_address)
-            assert (result.returncode, "was not restored or recovered from that" in result.stderr) == (1, True)
+            assert (result.returncode, "was not restored or recovered from it" in result.stderr) == (1, True)
     assert site.location.sizes() == files
 
 

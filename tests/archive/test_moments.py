@@ -52,7 +52,9 @@ def test_moment_outside_the_archive_is_refused(site: Site) -> None:
     with site.archiving():
         revision = site.put("key")
     for moment in (("--revision", revision + 1), ("--at", "1h ago")):
-        assert "lacks this moment: it reaches from revision 1 " in site.read("get", "key", *moment).errors
+        assert (
+            "does not contain this point in time: it ranges from revision 1 " in site.read("get", "key", *moment).errors
+        )
 
 
 def test_time_before_the_first_base_of_a_line_is_refused(site: Site) -> None:
@@ -172,7 +174,7 @@ def test_restore_warns_of_users_that_were_archived_later(site: Site) -> None:
     site.client.put("key", "2")
     with site.archiving():
         wait_until(lambda: site.timeline.users, "the users are archived")
-    assert "lacks a change of users" in site.read("restore", "--revision", revision, "-d", site.folder / "new").errors
+    assert "lacks a change to users" in site.read("restore", "--revision", revision, "-d", site.folder / "new").errors
 
 
 @pytest.mark.long
@@ -201,8 +203,8 @@ def test_damage_is_named_with_the_last_moment(site: Site) -> None:
     for damaged in (whole[:-1], whole + b"\0", b"", whole[:-1] + bytes([whole[-1] ^ 1]), b"\xff" + whole[1:]):
         (site.root / name).write_bytes(damaged)
         verified = site.command("archive", site.url, "--verify")
-        assert (verified.status, f"{name} is damaged" in verified.output) == (1, True)
-        assert f"{name} is damaged" in site.read("restore", "-d", site.folder / "new").errors
+        assert (verified.status, f"{name} is corrupt" in verified.output) == (1, True)
+        assert f"{name} is corrupt" in site.read("restore", "-d", site.folder / "new").errors
         assert not (site.folder / "new").exists()
     assert f"to revision {revisions[1]} of" in verified.output
     assert f"--revision {revisions[1]}" in site.read("get", "key").errors
@@ -214,7 +216,10 @@ def test_missing_file_is_named(site: Site) -> None:
         revisions = site.write_files(4)
     (site.root / site.name_with(revisions[2])).unlink()
     for result in (site.command("archive", site.url, "--list"), site.read("export"), site.read("history", "")):
-        assert f"is missing, with revisions {revisions[2]} to {revisions[2]}" in result.output + result.errors
+        assert (
+            f"is missing, so the archive lacks revisions {revisions[2]} to {revisions[2]}"
+            in result.output + result.errors
+        )
     with site.restored("--from-archive", site.url, "--revision", revisions[1]) as client:
         assert keys_of(client) == keys_of(site.client, revisions[1])
 

@@ -216,7 +216,7 @@ def test_undo_uses_its_own_timeline(site: Site, drill: int) -> None:
 
 
 def test_undo_refuses_a_revision_of_a_drill(site: Site, drill: int) -> None:
-    with pytest.raises(ArchiveRefused, match="lacks this moment"):
+    with pytest.raises(ArchiveRefused, match="does not contain this point in time"):
         ArchiveUndo(site.client, site.location, pytest.fail).plan(b"", Target(drill))
 
 
@@ -244,4 +244,4 @@ def test_drill_removes_nothing_that_its_source_keeps(site: Site, days: int, is_l
 
 def test_archiver_takes_no_timeline(site: Site) -> None:
     result = meteora("archive", f"{site.url}/v1-0123456789abcdef", "-a", site.node.config.kv_address)
-    assert "leave out /v1-" in result.stderr
+    assert "remove /v1-" in result.stderr

@@ -51,7 +51,7 @@ def test_prefix_returns_as_one_revision(site: Site) -> None:
     compact(site)
     latest = site.revision
     result = site.read("undo", "--prefix", "k/", "--to", revision, "--yes")
-    assert f"4 to create, 1 to revert, 1 to delete.\nDone, as revision {latest + 1}." in result.output
+    assert f"4 to create, 1 to revert, 1 to delete.\nApplied as revision {latest + 1}." in result.output
     assert (values(site), site.revision) == (before, latest + 1)
 
 
@@ -85,7 +85,7 @@ def test_change_that_the_archive_lacks_counts(site: Site, archiving: ExitStack) 
     archiving.close()
     site.client.put("k/a", "again")
     site.client.delete("k/a")
-    assert "changed again since" in site.read("undo", mistake, "--dry-run").output
+    assert "modified later" in site.read("undo", mistake, "--dry-run").output
 
 
 @pytest.mark.parametrize("ends_absent", [False, True])
@@ -117,7 +117,7 @@ def test_limit_of_an_undo_holds(site: Site, monkeypatch: pytest.MonkeyPatch) -> 
     site.put("k/a")
     site.put("k/b")
     monkeypatch.setattr(undo, "MAX_KEYS", 1)
-    assert "an undo has at most" in site.read("undo", "--prefix", "k/", "--to", 1, "--yes").errors
+    assert "an undo is limited to" in site.read("undo", "--prefix", "k/", "--to", 1, "--yes").errors
 
 
 def test_undo_logs_in_again(site: Site, archiving: ExitStack, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -101,7 +101,7 @@ def test_lease_is_listed_and_revoked(run, client):
     with pytest.raises(LockLost):
         hold()
     status, _, err = run("lease", "revoke", "no id")
-    assert (status, "is not the id of a lease" in err) == (2, True)
+    assert (status, "is not a lease id" in err) == (2, True)
 
 
 def test_watch_prints_each_change(interrupts_are_heeded, begin, client):

@@ -332,7 +332,7 @@ def test_collected_generator_cleans_up_under_its_lock(client):
 def test_dropped_block_is_logged(client, caplog):
     lock = client.lock("dropped").__enter__()
     assert lock.lost.wait(PATIENT_SECONDS)
-    assert "a dropped block releases its lock" in caplog.text
+    assert "releasing lock of garbage-collected handle" in caplog.text
 
 
 def test_open_blocks_print_nothing_at_the_exit(endpoints, client):

@@ -33,7 +33,7 @@ def test_block_is_cancelled_when_its_lease_ends(run):
                 await revoke(client, lease)
                 await asyncio.Event().wait()
 
-        with pytest.raises(LeaseLost, match="the cluster has ended it"):
+        with pytest.raises(LeaseLost, match="it has expired or was revoked"):
             await hold()
 
     run(scenario)

@@ -182,7 +182,7 @@ def test_key_that_would_block_a_lock_is_reported(run):
 def test_lock_within_the_queue_of_another_one_is_refused(run, first, second):
     async def scenario(client):
         async with client.lock(first):
-            with pytest.raises(ValueError, match="locks nested and nested/inner exclude each other"):
+            with pytest.raises(ValueError, match="locks nested and nested/inner conflict"):
                 await client.lock(second).__aenter__()
         async with client.lock(second):
             pass
@@ -428,7 +428,7 @@ def test_thread_waits_for_the_lock_of_another_request(endpoints):
 def test_name_that_contains_the_lock_of_another_client_is_explained(run, endpoints):
     async def scenario(client):
         async with AsyncClient(endpoints, timeout_seconds=PATIENT_SECONDS) as other, other.read_lock("outer/inner"):
-            with pytest.raises(InvalidRequest, match="'outer/inner' is in use, and lies within 'outer'"):
+            with pytest.raises(InvalidRequest, match="'outer/inner' is in use and is nested under 'outer'"):
                 await client.lock("outer").__aenter__()
 
     run(scenario)

@@ -178,7 +178,7 @@ def test_prefix_returns_and_other_keys_stay(run, client):
     assert run("undo", "--prefix", "p/", "--to", revision, "--dry-run") == (0, plan, "")
     assert [run("undo", "--prefix", "p/", "--to", revision, typed=typed)[0] for typed in ("n\n", "")] == [1, 1]
     status, printed, _ = run("undo", "--prefix", "p/", "--to", revision, typed="y\n")
-    assert (status, f"Done, as revision {last + 1}." in printed) == (0, True)
+    assert (status, f"Applied as revision {last + 1}." in printed) == (0, True)
     assert values(client) == {"p/a": b"1", "p/b": b"1", "q": b"2"}
 
 
@@ -329,7 +329,7 @@ def test_undo_beyond_its_limit_holds_few_keys(client, monkeypatch):
     monkeypatch.setattr(undo, "MAX_BYTES", key_bytes)
     tracemalloc.start()
     try:
-        with pytest.raises(InvalidRequest, match="an undo has at most"):
+        with pytest.raises(InvalidRequest, match="an undo is limited to"):
             client.plan_undo(revision)
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:

@@ -178,7 +178,7 @@ def test_watch_does_not_go_on_in_another_cluster(tmp_path, free_port):
             assert next(changes).entry.text == "1"
         with (
             serving(tmp_path / "new", iter(ports).__next__, 1),
-            pytest.raises(HistoryGone, match="another cluster is there"),
+            pytest.raises(HistoryGone, match="the cluster was replaced"),
         ):
             next(changes)
 

@@ -283,7 +283,7 @@ def test_every_restored_volume_advises_a_recovery(healing: ClusterProcesses) -> 
     for node in (old, healing.node(2)):
         node.start()
     for node in healing.nodes:
-        node.wait_for_line("recover exactly one", PATIENCE_SECONDS)
+        node.wait_for_line("recover only the most up-to-date member", PATIENCE_SECONDS)
         assert "its log ends at entry" in node.output_since_start
 
 

@@ -220,7 +220,7 @@ def test_arbitrary_bytes_go_out_and_come_in_again(alone: NodeProcess, tmp_path: 
     lines = tmp_path / "lines"
     lines.write_bytes(b"".join(encode_pair(key, value) for key, value in pairs.items()))
     done = meteora("import", str(lines), "-a", endpoint)
-    assert (done.returncode, done.stdout, done.stderr) == (0, f"{len(pairs)} lines were put\n", "")
+    assert (done.returncode, done.stdout, done.stderr) == (0, f"imported {len(pairs)} lines\n", "")
     assert cli.run(["import", "--quiet", str(lines), "-a", endpoint]) == 0
     assert cli.run(["export", str(lines), "-a", endpoint]) == 0
     found = dict(decode_pair(line) for line in lines.read_bytes().splitlines())
@@ -312,7 +312,7 @@ def test_a_restore_that_is_killed_leaves_a_directory_in_which_no_node_starts(
         restore.kill()
     done = meteora("start", "-d", str(new))
     assert done.returncode == 1
-    assert "the restore of a backup into it was not finished" in done.stderr
+    assert "a restore into it was not finished" in done.stderr
     with pytest.raises(DataDirectoryError, match="is not empty"):
         restore_backup(
             io.BytesIO(content),

@@ -121,7 +121,7 @@ def test_a_port_in_use_is_named_and_nothing_is_changed(data: Path, ports: Ports,
     before = contents(data)
     with taken(ports[which], "127.0.0.1"):
         assert complaint(options(ports, data)) == (
-            f"can't listen on 127.0.0.1:{ports[which]}: it is in use by another process; stop that one, or choose "
+            f"can't listen on 127.0.0.1:{ports[which]}: it is in use by another process; stop that process, or choose "
             "another port"
         )
     assert contents(data) == before
@@ -236,7 +236,7 @@ def test_a_directory_that_can_not_be_written_is_left_as_it_is(data: Path, ports:
     before = contents(data)
     with read_only(data):
         assert complaint(options(ports, data), preexec_fn=respect_permissions) == (
-            f"data directory {data} can't be used (Permission denied): make it a directory that this user may write, "
+            f"data directory {data} can't be used (Permission denied): make it a directory writable by this user, "
             "or choose another with -d"
         )
     assert contents(data) == before
@@ -292,7 +292,7 @@ def test_a_directory_with_a_damaged_identity_is_left_as_it_is(data: Path, ports:
     path = data / "identity"
     path.write_bytes(path.read_bytes().replace(b'"node_id": 1', b'"node_id": 2'))
     before = contents(data)
-    assert complaint(options(ports, data)).startswith(f"data directory {data}: the file identity is damaged (")
+    assert complaint(options(ports, data)).startswith(f"data directory {data}: the identity file is corrupt (")
     assert contents(data) == before
 
 
@@ -300,7 +300,7 @@ def test_a_directory_with_a_damaged_identity_is_left_as_it_is(data: Path, ports:
 def test_a_directory_with_an_identity_that_is_none_is_left_as_it_is(data: Path, ports: Ports, content: bytes) -> None:
     (data / "identity").write_bytes(content)
     before = contents(data)
-    assert complaint(options(ports, data)).startswith(f"data directory {data}: the file identity is damaged (")
+    assert complaint(options(ports, data)).startswith(f"data directory {data}: the identity file is corrupt (")
     assert contents(data) == before
 
 
@@ -314,7 +314,7 @@ def test_a_directory_that_lost_its_identity_is_left_as_it_is(data: Path, ports: 
 def test_a_directory_with_somebody_else_s_files_is_named_and_left_as_it_is(tmp_path: Path, ports: Ports) -> None:
     (tmp_path / "thesis.txt").write_text("all of it")
     assert complaint(options(ports, tmp_path)) == (
-        f"data directory {tmp_path} has things in it that are not Meteora's (thesis.txt): choose an empty one with -d"
+        f"data directory {tmp_path} contains files that are not Meteora's (thesis.txt): choose an empty one with -d"
     )
     assert [path.name for path in tmp_path.iterdir()] == ["thesis.txt"]
 
@@ -341,8 +341,9 @@ def test_a_directory_that_lost_its_log_is_not_started_as_if_it_were_new(
             (data / name).mkdir()
     before = contents(data)
     assert complaint(options(ports, data, *more)) == (
-        f"data directory {data} is of a member, but its log, raft/, is gone, and with it what the node has promised: "
-        "let it join anew: meteora leave -i 1 at another member, then start it with -p and an empty directory. "
+        f"data directory {data} belongs to a member, but its log, raft/, is gone, along with its votes and "
+        "acknowledged entries. To rejoin, run meteora leave -i 1 against another member, then start this node with "
+        "-p and an empty directory. "
         f"{SALVAGE_ADVICE}. {MAJORITY_ADVICE}. If no member has its data, restore a backup"
     )
     assert contents(data) == before
@@ -353,9 +354,9 @@ def test_a_directory_of_a_removed_node_says_what_happened_and_what_to_do(data: P
     before = contents(data)
     cluster_id = json.loads((data / "identity").read_text())["cluster_id"]
     assert complaint(options(ports, data)) == (
-        f"node 1 was removed from cluster {cluster_id:016x}; to join it anew, start it with -p and the Raft address of "
-        "a member: its old state is then set aside, nothing is deleted; to start a new cluster, choose another data "
-        f"directory than {data}. {SALVAGE_ADVICE}"
+        f"node 1 was removed from cluster {cluster_id:016x}; to rejoin, start it with -p and the Raft address of "
+        "a member: its old state is then set aside, nothing is deleted; to start a new cluster, choose a data "
+        f"directory other than {data}. {SALVAGE_ADVICE}"
     )
     assert contents(data) == before
 
@@ -375,8 +376,8 @@ def test_a_directory_of_a_cluster_that_is_not_quite_created_does_not_become_anot
     # As if the node had been killed after the cluster's first entry and before it was said to exist.
     change_identity(data, cluster_id=0)
     assert complaint(options(ports, data, *more)) == (
-        f"data directory {data} is of node 1, which was stopped while it created a cluster of its own: start it with "
-        "-i 1 and without -p or --initial-cluster to go on with that, or choose another directory with -d"
+        f"data directory {data} belongs to node 1, which was stopped while bootstrapping its own cluster: to resume, "
+        "start it with -i 1 and without -p or --initial-cluster, or choose another directory with -d"
     )
     assert_usable(ports, data)
 
@@ -477,9 +478,9 @@ def test_the_id_of_a_live_member_is_refused_with_the_ways_out(
     with running(ports, tmp_path / "1"):
         peer = f"127.0.0.1:{ports[0]}"
         assert complaint(options(mine, tmp_path / "2", "-i", "1", "-p", peer)) == (
-            f"the cluster at {peer} refuses this node: node id 1 belongs to the member at {peer}. If this is that "
+            f"the cluster at {peer} refused this node: node id 1 belongs to the member at {peer}. If this is that "
             "member, start it with its own data directory (-d); if not, choose another id (-i). Only if the member's "
-            "data is lost for good, remove it first: meteora leave -i 1; or start it at that address with "
+            "data is permanently lost, remove it first: meteora leave -i 1; or start it at that address with "
             "--auto-replace"
         )
         assert delete(ports[1], b"key")["state"] == "OK"
@@ -492,5 +493,5 @@ def test_a_kv_address_is_not_where_nodes_join(tmp_path: Path, ports: Ports, free
     with running(ports, tmp_path / "1"):
         peer = f"127.0.0.1:{ports[1]}"
         assert complaint(options((free_port(), free_port()), tmp_path / "2", "-i", "2", "-p", peer)) == (
-            f"the server at {peer} admits no nodes: give the Raft address of a member, not its KV address"
+            f"the server at {peer} does not accept join requests: use the Raft address of a member, not its KV address"
         )

@@ -46,4 +46,4 @@ def test_a_node_runs_with_the_settings_of_a_file_and_an_option_over_it(node: Nod
 def test_a_file_that_was_made_by_show_is_fine(file: Path, tmp_path: Path) -> None:
     shown = tmp_path / "shown.toml"
     shown.write_text(meteora("config", "show", "--config", str(file), "--format", "toml").stdout)
-    assert meteora("config", "check", "--config", str(shown)).stdout == f"{shown} is fine.\n"
+    assert meteora("config", "check", "--config", str(shown)).stdout == f"{shown} is valid.\n"

@@ -129,7 +129,7 @@ def test_put_get_and_delete_print_state_members_and_leader() -> None:
 def test_a_batch_prints_a_result_for_each_operation_and_the_members_and_the_leader_once() -> None:
     request = '{"operations": [{"put": {"key": "YQ==", "value": "YQ=="}}, {"get": {"key": "bmV2ZXI="}}, {"get": {}}]}'
     reply = json.loads(run_grpcurl(f"{KV_CALL} -d '{request}' 0.0.0.0:5000 meteora.kv.KvService/Batch"))
-    failure = {"code": 3, "message": "a key has 1 to 65536 bytes, this one has 0", "outcome": "not-applied"}
+    failure = {"code": 3, "message": "a key must have 1 to 65536 bytes, this one has 0", "outcome": "not-applied"}
     results = [{"state": "OK"}, {"state": "NOT_FOUND"}, {"failure": failure}]
     assert reply == {"results": results, "addressMap": ALONE["addressMap"], "leaderId": ALONE["leaderId"]}
 
@@ -253,7 +253,7 @@ def test_three_nodes_started_in_the_same_second_are_one_cluster(contract_cluster
 
 def test_nodes_that_join_wait_for_the_first_one(contract_cluster: ContractCluster) -> None:
     for number in (3, 2):
-        contract_cluster.node(number).start().wait_for_line("can't join yet, trying on")
+        contract_cluster.node(number).start().wait_for_line("can't join yet, retrying")
     contract_cluster.node(1).start()
     assert_is_as_promised(contract_cluster)
 

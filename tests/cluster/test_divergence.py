@@ -61,15 +61,15 @@ def test_a_member_whose_state_has_lost_a_record_stops_tells_why_and_does_not_sta
     put_once(cluster.kv_ports[cluster.leader() - 1], b"first", retry=True)
     wait_until(lambda: not odd.is_running, "the odd one out has stopped", START_SECONDS)
     assert odd.process.returncode == 1
-    assert "meteora: error: the state of this node differs from that of the others at index" in odd.output
+    assert "meteora: error: this node's state has diverged from the cluster at index" in odd.output
     assert "Traceback" not in odd.output
 
     odd.start()
     wait_until(lambda: not odd.is_running, "it refuses to start", START_SECONDS)
-    assert "the state of this node differs" in odd.output_since_start.splitlines()[-1]
+    assert "this node's state has diverged" in odd.output_since_start.splitlines()[-1]
     assert "serving" not in odd.output_since_start
     done = meteora("verify", "-d", str(odd.data_directory))
-    assert (done.returncode, "the state of this node differs" in done.stdout) == (1, True)
+    assert (done.returncode, "this node's state has diverged" in done.stdout) == (1, True)
 
     # The others say what they saw, and go on. A write before that would replace the checksum that they compare.
     number = str(cluster.nodes.index(odd) + 1)

@@ -169,7 +169,7 @@ def test_layout_of_meteora_etcd_opens_whole(
     (member,) = make("a")
     member.directory = extracted(SAMPLES / f"layout-{layout}.tar.xz", tmp_path)
     assert member.store.exists() == (layout == "nested")
-    assert "no damage" in meteora("verify", "-d", str(member.directory)).stdout
+    assert "no corruption" in meteora("verify", "-d", str(member.directory)).stdout
     member.start_meteora()
     member.wait_for_line("ready to serve client requests")
     assert_whole(member.address)

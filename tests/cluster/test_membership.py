@@ -163,7 +163,7 @@ def test_three_nodes_that_are_started_at_once_form_one_cluster(machine: Machine)
 def test_who_joins_tries_on_until_its_peer_is_up_and_says_so_once(machine: Machine) -> None:
     first = machine.node(1)
     second = machine.node(2, peer=first)
-    second.process.start().wait_for_line(f"can't join yet, trying on peer={first.raft_address}")
+    second.process.start().wait_for_line(f"can't join yet, retrying peer={first.raft_address}")
     time.sleep(SEVERAL_ATTEMPTS_SECONDS)  # It must not say it at each of them.
     assert second.said.count("can't join yet") == 1
     first.start()
@@ -174,7 +174,7 @@ def test_who_joins_tries_on_until_its_peer_is_up_and_says_so_once(machine: Machi
 def test_who_is_killed_while_it_tries_to_join_joins_at_its_next_start(machine: Machine) -> None:
     first = machine.node(1)
     second = machine.node(2, peer=first)
-    second.process.start().wait_for_line("can't join yet, trying on")
+    second.process.start().wait_for_line("can't join yet, retrying")
     second.process.kill()
     first.start()
     second.start()
@@ -208,7 +208,7 @@ def test_a_member_comes_back_from_its_own_disk_even_if_its_peer_is_down(machine:
     assert first.process.interrupt() == 0
     assert third.process.interrupt() == 0
     third.start()
-    assert "already a member: -p only says where else to look" in third.said
+    assert "already a member: -p is only used to discover peers" in third.said
     assert get(third.kv_port, b"key")["value"] == "dmFsdWU="
     assert third.members() == second.members() == before
 
@@ -264,7 +264,7 @@ def test_any_member_can_be_removed_by_way_of_any_node(machine: Machine) -> None:
     for removed in (follower, leader):
         leave(removed, asked)
         assert removed.process.wait() == 0
-        assert "this node is no longer a member; to join anew, start it with -p" in removed.said
+        assert "this node is no longer a member; to rejoin, start it with -p" in removed.said
         nodes.remove(removed)
         wait_for_voters(nodes, [node.node_id for node in nodes])
         put(asked.kv_port, b"key", b"value")
@@ -296,7 +296,7 @@ def test_the_last_member_can_not_be_removed(machine: Machine) -> None:
     node = machine.node(1).start()
     result = meteora("leave", "-i", "1", "-a", node.kv_address)
     assert (result.returncode, result.stdout) == (1, "")
-    assert "node 1 is the last voter: without it there is no cluster; just stop it" in result.stderr
+    assert "node 1 is the last voter and can't be removed: stop it instead" in result.stderr
     put(node.kv_port, b"key", b"value")
 
 
@@ -347,7 +347,7 @@ def test_of_three_that_leave_at_once_one_stays_and_comes_back_alone_with_the_dat
     assert [node.process.wait(LEAVE_SECONDS) for node in nodes] == [0, 0, 0]
     stayed = [node for node in nodes if "this node is no longer a member" not in node.said]
     assert len(stayed) == 1
-    assert "not leaving: this is the only member, and so it keeps the data" in stayed[0].said
+    assert "not leaving: this is the only voter, so it keeps the data" in stayed[0].said
     stayed[0].start()
     wait_for_voters(stayed, [stayed[0].node_id])
     assert get(stayed[0].kv_port, b"key")["value"] == "dmFsdWU="
@@ -395,9 +395,9 @@ def test_a_node_that_was_removed_while_it_was_down_refuses_if_it_is_not_told_who
     leave(first, nodes[1])
     said = refusal(first)
     assert re.fullmatch(
-        r"node 1 was removed from cluster [0-9a-f]{16}; to join it anew, start it with -p and the Raft address of a "
+        r"node 1 was removed from cluster [0-9a-f]{16}; to rejoin, start it with -p and the Raft address of a "
         rf"member \(last known: {nodes[1].raft_address}, {nodes[2].raft_address}\): its old state is then set aside, "
-        rf"nothing is deleted; to start a new cluster, choose another data directory than {re.escape(str(first.data))}"
+        rf"nothing is deleted; to start a new cluster, choose a data directory other than {re.escape(str(first.data))}"
         r"\. .*`meteora etcd-snapshot --salvage`.*",
         said,
     )

@@ -11,7 +11,7 @@ import pytest
 from meteora.client import Client
 from tests.cluster.processes import NodeProcess, meteora
 
-MOVED = "no longer leads to the data directory that this process has locked"
+MOVED = "no longer points to the data directory that this process has locked"
 
 WITHOUT_PROC = ["unshare", "--mount", "sh", "-c", 'mount -t tmpfs none /proc && exec "$@"', "sh"]
 
@@ -71,7 +71,7 @@ def test_volume_over_a_running_node_stays_intact(tmp_path, new_node, is_stopped_
         assert f"{data} {MOVED}" in node.output_since_start
 
     assert files_in(data) == before
-    assert meteora("verify", "-d", str(tmp_path / "beneath")).stdout.endswith("no damage\n")
+    assert meteora("verify", "-d", str(tmp_path / "beneath")).stdout.endswith("no corruption\n")
     assert_serves_its_key(node)
 
 

@@ -100,7 +100,7 @@ def test_first_node_that_lost_its_data_stops_until_recovered(cluster: ClusterPro
     assert put(port, b"stray", b"value")["state"] == "OK"
     cluster.node(2).start()
     assert first.wait() == 1
-    assert "calls it as its member" in first.output_since_start
+    assert "claims it as a member" in first.output_since_start
     # A service manager's restart must not bring the second cluster back.
     assert first.start().wait() == 1
     assert "serving" not in first.output_since_start
@@ -112,7 +112,7 @@ def test_first_node_that_lost_its_data_stops_until_recovered(cluster: ClusterPro
 def test_advice_names_the_flag_with_which_no_node_founds_a_cluster(cluster: ClusterProcesses) -> None:
     wait_until(cluster.have_converged, "the third node knows that it is a member", START_SECONDS)
     cluster.kill_all()
-    assert "-p in place of --initial-cluster" in recover(cluster.node(3)).stdout
+    assert "-p instead of --initial-cluster" in recover(cluster.node(3)).stdout
 
 
 def test_a_node_that_runs_is_refused(three_nodes: ClusterProcesses) -> None:

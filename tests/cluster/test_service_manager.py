@@ -57,7 +57,7 @@ def test_with_etcds_flags_a_node_is_ready_once_it_has_a_leader(tmp_path: Path, f
 
         before = len(first.output)
         first.start()
-        wait_until(lambda: "asking for votes" in first.output[before:], "it finds no leader", 60)
+        wait_until(lambda: "requesting votes" in first.output[before:], "it finds no leader", 60)
         assert READY_LINE not in first.output[before:]
         assert select([listener], [], [], 0)[0] == []
 

@@ -105,7 +105,7 @@ def test_the_page_lists_the_members_and_follows_writes_without_asking_another_ho
     assert browser.evaluate("document.querySelector('#where a').href") == page_of(three, leader)
     assert browser.evaluate(cell(leader, "KV address")) == three.endpoints[leader - 1]
     browser.wait_until("document.querySelector('#alarms').textContent === 'None'")
-    browser.wait_until("document.querySelector('#events').textContent.includes('leads in term')")
+    browser.wait_until("document.querySelector('#events').textContent.includes('became leader in term')")
 
     put(three.kv_ports[0], b"key", b"value")
     for node in (1, 2, 3):
@@ -196,7 +196,7 @@ def test_the_page_is_not_live_without_a_majority(
     browser.wait_until(at_once("document.querySelector('#live').textContent === 'Live'"))
     for each in {1, 2, 3} - {last}:
         three.node(each).kill()
-    browser.wait_until(at_once("document.querySelector('#live.lost')?.textContent === 'No leader with a majority'"))
+    browser.wait_until(at_once("document.querySelector('#live.lost')?.textContent === 'No leader with a quorum'"))
     three.start_again()
     browser.wait_until(at_once("document.querySelector('#live').textContent === 'Live'"))
 

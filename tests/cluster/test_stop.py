@@ -116,10 +116,10 @@ def test_requests_that_a_stopping_node_can_not_finish_are_left_in_doubt(three_no
 
 
 STEPPING_BACK = {
-    "": ["handing leadership over gives_up_after_seconds=2.0", "no other member could take over"],
+    "": ["transferring leadership gives_up_after_seconds=2.0", "no other member could take over"],
     "-l": [
-        "leaving the cluster: waiting for a majority to agree gives_up_after_seconds=5.0",
-        "could not leave: this node stays a member; to remove it, use `meteora leave` at another one",
+        "leaving the cluster: waiting for a quorum gives_up_after_seconds=5.0",
+        "could not leave: this node stays a member; to remove it, run `meteora leave` against another member",
     ],
 }
 
@@ -145,7 +145,7 @@ def test_a_node_that_waits_to_be_let_in_can_be_stopped(tmp_path: Path, free_port
     options = ["-i", "2", "-r", str(free_port()), "-k", str(free_port()), "-d", str(tmp_path / "data"), "-p", nobody]
     node = NodeProcess(options, tmp_path / "node.log")
     try:
-        node.start().wait_for_line("can't join yet, trying on")
+        node.start().wait_for_line("can't join yet, retrying")
         assert node.stop() == 0
     finally:
         node.end()

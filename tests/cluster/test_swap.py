@@ -71,7 +71,7 @@ def test_check_logs_in_again_for_a_snapshot(make: Make, monkeypatch: pytest.Monk
 def obstacles_of(endpoints: str, *arguments: str) -> str:
     """Return the obstacles that `meteora check-etcd` finds."""
     checked = meteora("check-etcd", "-a", endpoints, *arguments)
-    obstacles = "\n".join(line for line in checked.stdout.splitlines() if line.startswith("obstacle: "))
+    obstacles = "\n".join(line for line in checked.stdout.splitlines() if line.startswith("blocker: "))
     assert checked.returncode == bool(obstacles), checked
     return obstacles
 
@@ -206,7 +206,7 @@ def test_killed_etcd_is_refused_until_the_cure(make: Make) -> None:
                 member.process.kill()
     files = [member.files() for member in members]
     swap(members)
-    assert all("stop etcd by SIGTERM" in member.failure() for member in members)
+    assert all("stop etcd with SIGTERM" in member.failure() for member in members)
     assert [member.files() for member in members] == files
     run_etcd(members)
     stop(members)
@@ -239,7 +239,7 @@ def test_source_serves_only_once_a_majority_has_the_data(make: Make) -> None:
     (obstacle := b.directory / "member" / "METEORA.new").mkdir()
     swap([a, b])
     b.failure()
-    a.wait_for_line("has yet to copy")
+    a.wait_for_line("waiting for a quorum to copy")
     with pytest.raises(grpc.RpcError):
         a.call("KV.Range", pb.RangeRequest(key=b"a", serializable=True))
     obstacle.rmdir()
@@ -272,7 +272,7 @@ def test_running_etcd_is_left_alone(make: Make) -> None:
     run_etcd([a])
     other.directory = a.directory
     other.start_meteora()
-    assert "etcd still runs" in other.failure()
+    assert "etcd is still running" in other.failure()
     assert [each.name for each in a.directory.iterdir()] == ["member"]
     assert not a.store.exists()
 
@@ -452,7 +452,7 @@ def test_damaged_member_that_is_ahead_is_outvoted(make: Make) -> None:
     stop([b, c])
     c.damage(b"x" * 3000, b"y" * 3000)
     swap([a, c])
-    a.wait_for_line("no majority decides: start Meteora on member b")
+    a.wait_for_line("no version has a quorum: start Meteora on member b")
     b.start_meteora()
     assert a.data() == before
     assert "move member/ to .member" in c.failure()
@@ -492,7 +492,7 @@ def test_no_cluster_is_founded_beside_etcds_log(make: Make, tmp_path: Path) -> N
     a.stop()
     files = a.files()
     a.start_meteora((), f"--data-dir={tmp_path / 'unmounted'}")
-    assert "founds no empty cluster" in a.failure()
+    assert "will not bootstrap an empty cluster" in a.failure()
     assert (a.files(), (tmp_path / "unmounted").exists()) == (files, False)
 
 
@@ -501,7 +501,7 @@ def test_no_cluster_is_founded_within_etcds_directory(make: Make) -> None:
     run_etcd([a])
     a.stop()
     a.start_meteora((), f"--data-dir={a.directory / 'default.etcd'}")
-    assert "founds no empty cluster" in a.failure()
+    assert "will not bootstrap an empty cluster" in a.failure()
 
 
 def test_volume_from_before_the_swap_is_an_old_copy(make: Make, tmp_path: Path) -> None:
@@ -539,7 +539,7 @@ def test_old_volume_of_a_lone_member_founds_nothing(make: Make, tmp_path: Path) 
     shutil.rmtree(a.directory)
     (tmp_path / "before").rename(a.directory)
     a.start_meteora(members)
-    assert "did not begin with this data" in a.failure()
+    assert "was not created from this data" in a.failure()
 
 
 def test_source_waits_for_a_witness_of_its_last_writes(make: Make) -> None:
@@ -553,14 +553,14 @@ def test_source_waits_for_a_witness_of_its_last_writes(make: Make) -> None:
     swap([a, b])
     b.wait_for_line("is about to convert")
     c.start_meteora()
-    assert "no majority decides" in b.failure()
+    assert "no version has a quorum" in b.failure()
 
 
 def test_stale_peer_url_shows_while_etcd_serves(make: Make, free_port: Callable[[], int]) -> None:
     members = a, b, moved = make("abc")
     run_etcd(members)
     moved.stop()
-    words = f"member c runs, but not at its peer URL {moved.peer_url.removeprefix('http://')}"
+    words = f"member c is running, but unreachable at its peer URL {moved.peer_url.removeprefix('http://')}"
     moved.peer_url = f"http://127.0.0.1:{free_port()}"
     moved.start_etcd(members)
     moved.data()
@@ -592,7 +592,7 @@ def test_check_reports_a_sound_cluster_and_changes_nothing(make: Make) -> None:
         "alarms: none",
         "space: ",
         "pause: ",
-        "not seen: the data of member c",
+        "not checked: the data of member c",
     )
     assert [each for each in facts if each not in checked.stdout] == []
     a.metadata = (("token", a.call("Auth.Authenticate", pb.AuthenticateRequest(name="root", password="secret")).token),)
@@ -616,7 +616,7 @@ def test_check_names_a_damaged_member(make: Make) -> None:
     c.damage(b"x" * 3000, b"y" * 3000)
     c.start_etcd(members)
     c.data()
-    assert "member c has other keys" in obstacles_of(a.address)
+    assert "member c has different keys" in obstacles_of(a.address)
 
 
 def test_check_names_wrong_flags_files_and_endpoints(make: Make, tmp_path: Path) -> None:
@@ -626,9 +626,9 @@ def test_check_names_wrong_flags_files_and_endpoints(make: Make, tmp_path: Path)
     (empty := tmp_path / "empty").mkdir()
     for flags, words in {
         "--force-new-cluster": "--force-new-cluster is not supported",
-        f"--wal-dir={empty}": "is missing or damaged",
-        f"--data-dir={empty}": "has no data of etcd",
-        f"--data-dir={a.directory / 'member'}": "founds no empty cluster",
+        f"--wal-dir={empty}": "is missing or corrupt",
+        f"--data-dir={empty}": "has no etcd data",
+        f"--data-dir={a.directory / 'member'}": "will not bootstrap an empty cluster",
         f"--listen-client-urls=https://{a.address} --cert-file={empty}/c.pem --key-file={empty}/c.key": "c.pem",
     }.items():
         assert words in obstacles_of(a.address, "--", *a.flags([a]), *flags.split())
@@ -638,7 +638,7 @@ def test_check_names_wrong_flags_files_and_endpoints(make: Make, tmp_path: Path)
     other.data()
     shutil.copy(other.store / "identity", a.directory)
     found = obstacles_of(f"{a.address},{other.address}", "--", *a.flags([a]))
-    assert f"Meteora serves at {other.address}" in found
+    assert f"{other.address} is a Meteora node" in found
     assert "has both Meteora's data and etcd's" in found
 
 

@@ -78,7 +78,7 @@ def test_the_commands_take_their_certificates_from_the_environment(secure: Secur
 def test_the_commands_say_what_is_missing(secure: SecureCluster) -> None:
     outcome = meteora("get", "key", "-a", secure.endpoints[0], "--timeout", "1")
     assert (outcome.returncode, outcome.stdout) == (3, "")
-    assert "it speaks TLS only: connect by https://, or name the CA to trust (--cacert)" in outcome.stderr
+    assert "it speaks TLS only: connect with https://, or specify the CA to trust (--cacert)" in outcome.stderr
     outcome = meteora("get", "key", "--timeout", "1", **{**secure.variables, "METEORA_CERT": "", "METEORA_KEY": ""})
     assert (outcome.returncode, outcome.stdout) == (3, "")
     assert "the other end requires a certificate (--cert, --key)" in outcome.stderr
@@ -221,4 +221,4 @@ def test_certificates_are_rotated_under_load_and_no_request_and_no_connection_is
     assert not set(before) & set(after)
     for node in secure.nodes:
         output = node.output[seen[node] :]
-        assert not any(loss in output for loss in ("unreachable", "peer connected", "asking for votes"))
+        assert not any(loss in output for loss in ("unreachable", "peer connected", "requesting votes"))

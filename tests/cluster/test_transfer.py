@@ -29,7 +29,11 @@ def test_a_node_that_was_killed_is_refused_and_the_leader_goes_on(three_nodes: C
 
     def is_refused() -> bool:
         done = transfer(three_nodes, leader, silent)  # It was heard a moment ago, and may be tried at first.
-        return done.returncode == 1 and f"node {silent} at 127.0.0.1:" in done.stderr and "is silent" in done.stderr
+        return (
+            done.returncode == 1
+            and f"node {silent} at 127.0.0.1:" in done.stderr
+            and "is not responding" in done.stderr
+        )
 
     wait_until(is_refused, "the leader knows that the node is silent", START_SECONDS)
     assert three_nodes.leader() == leader

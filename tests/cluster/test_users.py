@@ -235,7 +235,7 @@ def test_a_stranger_does_not_join(secured: Secured, tmp_path: Path, free_port: C
     stranger = NodeProcess([*arguments, *peer], tmp_path / "node9.log").start()
     try:
         assert stranger.wait() != 0
-        assert "users are enabled, so root has to add node 9 before it joins" in stranger.output
+        assert "authentication is enabled, so root has to add node 9 before it joins" in stranger.output
     finally:
         stranger.end()
 

@@ -26,7 +26,7 @@ def test_nodes_that_were_killed_are_whole_and_start_again(three_nodes: ClusterPr
     for node in three_nodes.nodes:
         done = verify(node)
         assert (done.returncode, done.stderr, len(done.stdout.splitlines())) == (0, "", 1), done.stdout
-        assert done.stdout.endswith(": no damage\n")
+        assert done.stdout.endswith(": no corruption\n")
     three_nodes.start_again()
 
 
@@ -43,4 +43,4 @@ def test_damage_in_the_log_of_a_node_that_was_stopped_is_told(three_nodes: Clust
     assert (done.returncode, done.stderr) == (1, "")
     assert f"{raft}: " in done.stdout
     assert "writes were acknowledged, but only 0 are readable" in done.stdout
-    assert done.stdout.splitlines()[-1].endswith("damages")
+    assert done.stdout.splitlines()[-1].endswith((" 1 problem", " problems"))

@@ -263,7 +263,7 @@ def test_node_starts_in_a_server_that_embeds_python(monkeypatch, executable):
 def test_server_without_a_python_is_refused(monkeypatch, tmp_path):
     for name in ("executable", "exec_prefix", "base_exec_prefix"):
         monkeypatch.setattr(sys, name, str(tmp_path / "uwsgi"))
-    with pytest.raises(StartupError, match=r"is no Python.*set sys\.executable"):
+    with pytest.raises(StartupError, match=r"is not a Python interpreter.*set sys\.executable"):
         Node()
 
 
@@ -367,7 +367,7 @@ def test_taken_port_raises_the_nodes_message():
     [
         ({"kv_prot": 1}, "no setting kv_prot: did you mean kv_port"),
         ({"lease_reads": "no"}, "expected True or False"),
-        ({"linger_seconds": -1}, "expected a number of seconds"),
+        ({"linger_seconds": -1}, "expected a finite, non-negative number of seconds"),
         ({"data_directory": ""}, "data_directory is empty"),
         ({"id": 0}, "'0' is not a node id"),
     ],

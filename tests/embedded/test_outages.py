@@ -67,7 +67,7 @@ def test_read_beside_a_resting_loop_is_logged_once(cluster, caplog, monkeypatch)
     with asyncio.Runner() as runner:
         flags = runner.run(opened())
         assert [flags.settings, flags.settings] == [{}, {}]
-    assert events(caplog) == ["settings may be old"]
+    assert events(caplog) == ["settings may be stale"]
 
 
 def test_global_keeps_no_mirrors_of_earlier_loops(cluster):

@@ -123,14 +123,14 @@ def test_transaction_begins_no_range_after_its_time(full, monkeypatch):
     monkeypatch.setattr(answers, "MAX_READ_SECONDS", 0)
     counting = op_range(*ALL, count_only=True)
     assert full.txn(success=[counting]).responses[0].response_range.count == len(KEYS)
-    assert "after 0 s" in refused(full.txn, success=[counting] * 128)
+    assert "more than 0 s" in refused(full.txn, success=[counting] * 128)
 
 
 def test_read_compares_no_range_after_its_time(store, monkeypatch):
     monkeypatch.setattr(answers, "MAX_READ_SECONDS", 0)
     is_empty = compare(ALL[0], "VERSION", "EQUAL", ALL[1], version=0)
     assert store.txn([is_empty]).succeeded
-    assert "after 0 s" in refused(store.txn, [is_empty] * 128)
+    assert "more than 0 s" in refused(store.txn, [is_empty] * 128)
 
 
 @pytest.mark.parametrize(
@@ -146,14 +146,14 @@ def test_costly_transaction_takes_neither_branch(full, monkeypatch, compared, op
     monkeypatch.setattr(compares, "MAX_KEYS", 10)
     monkeypatch.setattr(compares, "MAX_VALUES_BYTES", 2 * len(VALUE))
     before = full.revision
-    assert "compares or keeps at most" in refused(full.txn, compared, operations, operations)
+    assert "compare or keep more than" in refused(full.txn, compared, operations, operations)
     assert full.revision == before
 
 
 def test_sorting_keeps_only_the_keys_within_the_limit(full, monkeypatch):
     monkeypatch.setattr(reads, "MAX_SORTED_BYTES", 5 * len(VALUE))
     assert keys(full.range(*ALL, sort_target="VALUE", limit=2)) == KEYS[:2]
-    assert "sorts or filters at most" in refused(full.range, *ALL, sort_target="VALUE", keys_only=True)
+    assert "sort or filter at most" in refused(full.range, *ALL, sort_target="VALUE", keys_only=True)
 
 
 @pytest.mark.parametrize("limit", [0, 22, 25])
@@ -208,4 +208,4 @@ def test_long_response_in_json_is_no_refusal(cluster, full, monkeypatch, values)
     monkeypatch.setattr(answers, "PART_PAIRS", 2)
     request = pb.DeleteRangeRequest(key=KEYS[0], range_end=KEYS[13], prev_kv=True)
     status, body = post(cluster, "/v3/kv/deleterange", request)
-    assert (status, b"was done" in body, full.range(KEYS[0]).count) == (503, True, 0)
+    assert (status, b"was executed" in body, full.range(KEYS[0]).count) == (503, True, 0)

@@ -208,7 +208,7 @@ def test_import_follows_an_etcd_until_it_is_interrupted(new_meteora, store, clus
     source = cluster.nodes[0].config.kv_address
     command = [sys.executable, "-m", "meteora", "import", "-a", new_meteora, "--from-etcd", f"http://{source}"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process, store_at(new_meteora) as copy:
-        assert process.stdout.readline().startswith("copied 1 keys and ")
+        assert process.stdout.readline().startswith("copied 1 key and ")
         store.put(b"a", b"2")
         wait_until(lambda: copy.range(b"a").kvs[0].value == b"2", "the copy follows")
         process.send_signal(signal.SIGINT)
@@ -315,8 +315,8 @@ def test_key_that_one_revision_puts_and_deletes(etcd, etcd_address, new_meteora)
         (delete(b"c", b""), "the copy lacks key 'c'"),
         (put(b"b"), "only the copy has key 'b'"),
         (put(b"d"), "only the copy has key 'd'"),
-        (put(b"c", b"other"), "key 'c' has another value"),
-        (put(b"c"), "key 'c' has another version"),
+        (put(b"c", b"other"), "key 'c' has a different value"),
+        (put(b"c"), "key 'c' has a different version"),
     ],
 )
 def test_comparison_names_the_first_difference(store, cluster, operation, finding):
@@ -366,7 +366,7 @@ def test_export_rejects_another_lease_with_the_same_id(new_meteora, etcd, etcd_a
     etcd.grant(500, 7)
     with store_at(new_meteora) as source:
         source.grant(1000, 7)
-    with pytest.raises(ChangeRefused, match="lease 7 with another time to live"):
+    with pytest.raises(ChangeRefused, match="lease 7 with a different TTL"):
         copied(new_meteora, etcd_address, EtcdTarget)
 
 
@@ -455,5 +455,5 @@ def test_revision_that_never_arrives_ends_the_copy(etcd, etcd_address, new_meteo
             while not await feed.next():
                 pass
 
-    with pytest.raises(NotApplied, match=f"does not send revision {last}"):
+    with pytest.raises(NotApplied, match=f"did not send revision {last}"):
         with_stores(follow, new_meteora)

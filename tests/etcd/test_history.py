@@ -24,7 +24,7 @@ def test_history_is_cut_while_it_takes_a_quarter_of_the_quota(tmp_path, free_por
         wait_until(lambda: node.load.history_seconds < 600, "the history is cut")
         wait_until(lambda: node.load.history_bytes < QUOTA_BYTES / history.QUOTA_SHARE, "it takes less")
         assert store.range(b"a").count == 1
-    assert "the leader shortens the history to save space" in caplog.text
+    assert "shortening the history to save space" in caplog.text
 
 
 def test_number_of_revisions_is_kept(tmp_path, free_port, monkeypatch):

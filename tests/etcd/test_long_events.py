@@ -91,4 +91,4 @@ def test_stalled_watch_by_http_ends_without_an_error_log(tight, caplog):
         read_all(*tight)
         with suppress(IncompleteRead, OSError):
             stalled.read()
-    assert "got no response" not in caplog.text
+    assert "failed without a response" not in caplog.text

@@ -96,7 +96,7 @@ def test_alarms_take_any_member_id_up_to_a_limit(nodes, monkeypatch):
     refused = refusal(nodes[0].ask, "Alarm", action="ACTIVATE", memberID=98, alarm="NOSPACE")
     ended = nodes[0].ask("Alarm", action="DEACTIVATE", memberID=99, alarm="NOSPACE").alarms
     assert [each.memberID for each in ended] == [99]
-    assert "at most 1 alarms" in refused[1]
+    assert "the limit of 1 alarms" in refused[1]
 
 
 @pytest.mark.usefixtures("store")

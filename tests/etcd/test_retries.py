@@ -135,14 +135,14 @@ def test_other_write_with_the_same_checksum_gets_no_result(store, caller, keys):
     caller.send(0, "Txn", with_one_checksum(op_put(b"a")))
     other = with_one_checksum(*(op_put(key, prev_kv=True) for key in keys))
     code, outcome, details = caller.failure(0, "Txn", other, retry=True)
-    assert (code, outcome, "another write" in details) == ("DEADLINE_EXCEEDED", "unknown", True)
+    assert (code, outcome, "a different write" in details) == ("DEADLINE_EXCEEDED", "unknown", True)
 
 
 def test_id_of_another_request_is_refused(store, caller):
     caller.send(0, "Put", pb.PutRequest(key=b"a"))
     code, outcome, details = caller.failure(1, "Put", pb.PutRequest(key=b"b"))
     assert (code, outcome) == ("DEADLINE_EXCEEDED", "unknown")
-    assert "another write" in details
+    assert "a different write" in details
     assert store.range(b"b").count == 0
 
 

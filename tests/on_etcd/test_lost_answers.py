@@ -77,7 +77,7 @@ def test_applied_write_is_not_applied_again(etcd, write):
 def test_put_if_absent_does_not_revive_a_deleted_key(etcd):
     async def scenario():
         async with relayed(etcd) as (relay, client, direct):
-            with pytest.raises(OutcomeUnknown, match="an etcd could apply twice"):
+            with pytest.raises(OutcomeUnknown, match="etcd could apply twice"):
                 await lose_reply(relay, direct, client.put("lost", "1", if_absent=True))
             assert await client.get("lost") is None
 

@@ -11,6 +11,8 @@ def test_writer_of_promises_survives_an_error(tmp_path, free_port, caplog):
         promises.with_name("link").symlink_to("missing/promises")
         promises.with_name("link").replace(promises)
         cluster.nodes[0].put(b"key", b"value")
-        wait_until(lambda: 'a task failed, and starts again task="note the peers\' promises"' in caplog.text, "a line")
+        wait_until(
+            lambda: 'task failed, restarting it task="persist the peers\' acknowledgements"' in caplog.text, "a line"
+        )
         promises.unlink()
         wait_until(promises.exists, "the promises are noted again")

@@ -145,7 +145,10 @@ def test_an_operation_that_is_invalid_fails_alone(alone: ServedNode, key: bytes,
 def test_too_many_operations_are_refused_and_none_is_done(alone: ServedNode, key: bytes) -> None:
     code, details, outcome = refusal_of(lambda: ask(alone, *[put(key, b"value")] * (MAX_BATCH_OPERATIONS + 1)))
     assert (code, outcome) == (grpc.StatusCode.INVALID_ARGUMENT, "not-applied")
-    assert details == f"a batch has at most {MAX_BATCH_OPERATIONS} operations, this one has {MAX_BATCH_OPERATIONS + 1}"
+    assert (
+        details
+        == f"a batch may have at most {MAX_BATCH_OPERATIONS} operations, this one has {MAX_BATCH_OPERATIONS + 1}"
+    )
     assert alone.get(key).state == common_pb2.NOT_FOUND
 
 

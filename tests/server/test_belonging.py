@@ -96,11 +96,11 @@ def test_foreign_state_stops_the_member_before_it_opens(first, tmp_path, free_po
         with served_node(loop_thread, config) as second:
             wait_until(second.node.failed.done, "it stops")
             assert not second.node.opening.is_open
-            with pytest.raises(StateDiverged, match="does not belong to the log"):
+            with pytest.raises(StateDiverged, match="does not belong to its log"):
                 second.node.failed.result()
     damages = []
     verify(config.data_directory, damages.append)
-    assert "does not belong to the log" in damages[0]
+    assert "does not belong to its log" in damages[0]
 
 
 def test_lone_node_without_promises_refuses_a_foreign_state(first, free_port, loop_thread):

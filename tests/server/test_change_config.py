@@ -100,7 +100,7 @@ def test_the_last_voter_is_not_removed(founder: ServedNode) -> None:
     founder.change(raft_pb2.AddLearnerNode, 2, NOWHERE.SerializeToString())
     assert refusal_of(lambda: founder.change(raft_pb2.RemoveNode, 1)) == (
         grpc.StatusCode.FAILED_PRECONDITION,
-        "node 1 is the last voter: without it there is no cluster; just stop it",
+        "node 1 is the last voter and can't be removed: stop it instead",
         "not-applied",
     )
 
@@ -131,7 +131,7 @@ def test_who_is_added_needs_an_address(alone: ServedNode, change_type: int, cont
 def test_nobody_has_the_id_0(alone: ServedNode, change_type: int) -> None:
     assert refusal_of(lambda: alone.change(change_type, 0, NOWHERE.SerializeToString())) == (
         grpc.StatusCode.INVALID_ARGUMENT,
-        "node_id is missing: 0 is no node's id",
+        "node_id is missing: 0 is not a valid node id",
         "not-applied",
     )
 
@@ -139,7 +139,7 @@ def test_nobody_has_the_id_0(alone: ServedNode, change_type: int) -> None:
 def test_a_kind_of_change_that_this_release_does_not_know_is_refused(alone: ServedNode) -> None:
     assert refusal_of(lambda: alone.change(7, 2, NOWHERE.SerializeToString())) == (
         grpc.StatusCode.INVALID_ARGUMENT,
-        "change_type 7 is none that this release knows",
+        "change_type 7 is unknown to this release",
         "not-applied",
     )
     assert roles(alone) == {1: "voter"}
@@ -209,7 +209,7 @@ def test_a_leader_whose_removal_is_refused_leads_on(trio: ServedCluster, monkeyp
     wait_until(lambda: lost.config.node_id not in leader.node._raw.heard, "the leader knows that it is alone")
     code, details, _ = refusal_of(lambda: there.change(raft_pb2.RemoveNode, leader.config.node_id))
     assert code is grpc.StatusCode.FAILED_PRECONDITION
-    assert "too many are silent to be a majority" in details
+    assert "would have no quorum, because these are not responding" in details
     assert (leader.status().term, leader.status().leader_id) == (term, leader.config.node_id)
 
 

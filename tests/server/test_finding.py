@@ -156,7 +156,7 @@ def test_another_cluster_at_the_address_of_a_member_is_logged(
         await PeerSearch(leaderless.node, 1, [alone.config.raft_address], lambda: [2], ask).look()
 
     leaderless.run(look)
-    assert "another cluster answers at a member's address" in caplog.text
+    assert "another cluster responds at a member's address" in caplog.text
     assert "this node is out of date" in caplog.text
     assert f"address={alone.config.raft_address}" in caplog.text
 

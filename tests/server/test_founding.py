@@ -172,7 +172,7 @@ def test_nodes_with_other_lists_wait_until_they_have_the_same(three: Beginners) 
     right = three[THIRD].config
     three[THIRD].config = replace(right, initial_cluster=right.initial_cluster[::-1])
     three.start(FIRST, SECOND, THIRD)
-    three.wait_in_vain("all must have the same")
+    three.wait_in_vain("all nodes must have the same list")
     three.stop(THIRD)
     three[THIRD].config = right
     three.start(THIRD)
@@ -200,7 +200,7 @@ def test_all_of_them_find_each_other_again_whatever_the_list_is_by_then(three: B
         node.config = replace(node.config, initial_cluster=(node.config.raft_address,))
     three.start(THIRD, SECOND, FIRST)
     three.become_one_cluster()
-    assert three.times("already a member: --initial-cluster only says where else to look") == 3
+    assert three.times("already a member: --initial-cluster is only used to discover peers") == 3
 
 
 def test_the_first_that_lost_its_disk_waits_for_the_others_and_is_refused_by_their_cluster(three: Beginners) -> None:
@@ -263,7 +263,7 @@ def test_a_founder_that_had_crashed_and_is_not_the_first_any_more_joins_nobody(t
     three.start(FIRST, SECOND, THIRD)
     refusal = three[THIRD].outcome()
     assert isinstance(refusal, DataDirectoryError)
-    assert "start it with -i 3 and without -p or --initial-cluster to go on with that" in str(refusal)
+    assert "to resume, start it with -i 3 and without -p or --initial-cluster" in str(refusal)
 
 
 Begin = Callable[[], Beginners]

@@ -98,7 +98,7 @@ def test_a_refused_request_is_told_why(client: http.client.HTTPSConnection) -> N
     client.endheaders()
     response = client.getresponse()
     assert (response.status, response.getheader("connection")) == (413, "close")
-    assert b"a body has at most" in response.read()
+    assert b"request body is too large" in response.read()
 
 
 def test_who_shows_no_certificate_is_not_served_and_counted(

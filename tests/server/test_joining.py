@@ -18,7 +18,7 @@ from meteora.transport.dialler import Dialler
 from tests.polling import wait_until
 from tests.server.served import LoopThread, ServedNode, config_of, served_node
 
-REFUSED = "the cluster refuses the new address of this node"
+REFUSED = "cluster refused this node's new address"
 
 
 def refused(peer: ServedNode, asked_first: ServedNode, thread: LoopThread, caplog: pytest.LogCaptureFixture) -> str:
@@ -78,13 +78,13 @@ def test_new_node_logs_the_whole_path_of_its_directory(
         caplog.at_level("INFO"),
         served_node(loop_thread, config_of(Path(), free_port, 1)),
     ):
-        assert f"no member's data in the data directory directory={tmp_path}/1" in caplog.text
+        assert f"no member data in the data directory directory={tmp_path}/1" in caplog.text
 
 
 def test_who_is_let_in_and_not_spoken_to_says_so(
     out_of_reach: tuple[NodeConfig, NodeConfig], loop_thread: LoopThread, caplog: pytest.LogCaptureFixture
 ) -> None:
     founder, newcomer = out_of_reach
-    said = f"it was let in, but nobody has spoken to it at {newcomer.raft_address}: see --advertise-address"
+    said = f"this node was admitted, but no member has contacted it at {newcomer.raft_address}: see --advertise-address"
     with served_node(loop_thread, founder), served_node(loop_thread, newcomer):
         wait_until(lambda: said in caplog.text, "it says what it waits for")

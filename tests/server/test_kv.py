@@ -120,7 +120,7 @@ def test_keys_outside_the_limit_are_refused_by_name(alone: ServedNode, method: s
     request = {"Put": kv_pb2.PutReq, "Get": kv_pb2.GetReq, "Delete": kv_pb2.DeleteReq}[method](key=b"k" * size_bytes)
     assert refusal_of(lambda: getattr(alone.kv, method)(request, timeout=CALL_SECONDS)) == (
         grpc.StatusCode.INVALID_ARGUMENT,
-        f"a key has 1 to 65536 bytes, this one has {size_bytes}",
+        f"a key must have 1 to 65536 bytes, this one has {size_bytes}",
         "not-applied",
     )
 
@@ -134,7 +134,7 @@ def test_the_longest_value_with_the_longest_key_is_taken(alone: ServedNode) -> N
 def test_a_value_that_is_too_long_is_refused_by_name(alone: ServedNode, key: bytes) -> None:
     assert refusal_of(lambda: alone.put(key, b"v" * (DEFAULT_MAX_REQUEST_BYTES + 1))) == (
         grpc.StatusCode.INVALID_ARGUMENT,
-        "a value has at most 1572864 bytes (--max-request-bytes), this one has 1572865",
+        "a value may have at most 1572864 bytes (--max-request-bytes), this one has 1572865",
         "not-applied",
     )
     assert alone.get(key).state == common_pb2.NOT_FOUND
@@ -148,7 +148,7 @@ def test_request_too_long_to_look_at_has_the_status_of_grpc(alone: ServedNode, k
 
 
 def test_client_reports_a_request_too_long_to_look_at_as_invalid(alone: ServedNode, key: bytes) -> None:
-    with Client(alone.config.kv_address) as client, pytest.raises(InvalidRequest, match="longer than the node's limit"):
+    with Client(alone.config.kv_address) as client, pytest.raises(InvalidRequest, match="larger than the node's limit"):
         client.put(key, b"v" * (2 * DEFAULT_MAX_REQUEST_BYTES))
 
 
@@ -243,7 +243,7 @@ def test_a_request_id_of_nobody_is_refused(
     write = {"put": lambda: alone.put(key, b"value", **request_id), "delete": lambda: alone.delete(key, **request_id)}
     assert refusal_of(write[method]) == (
         grpc.StatusCode.INVALID_ARGUMENT,
-        "a request_id has a client_id and a sequence that are not 0",
+        "a request_id needs a nonzero client_id and sequence",
         "not-applied",
     )
 

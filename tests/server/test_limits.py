@@ -48,7 +48,7 @@ def test_a_put_for_which_there_is_no_room_is_refused_with_what_to_do(crammed: Se
     code, details, outcome = refusal_of(lambda: crammed.put(b"key", b"value"))
     assert (code, outcome) == (grpc.StatusCode.RESOURCE_EXHAUSTED, "not-applied")
     assert details.startswith(f"{NO_ROOM}: the disk of node 1 has ")
-    assert "make room there, or delete keys" in details
+    assert "free up disk space, or delete keys" in details
 
 
 @pytest.mark.parametrize(("is_retry", "outcome"), [(False, "not-applied"), (True, "unknown")])
@@ -158,7 +158,7 @@ def test_of_long_requests_that_wait_only_so_many_are_kept(narrow: ServedNode, mo
     batch = kv_pb2.BatchReq(operations=[kv_pb2.Operation(put=kv_pb2.PutReq(key=b"key", value=bytes(100_000)))])
     code, details, outcome = refusal_of(lambda: narrow.kv.Batch(batch, timeout=CALL_SECONDS))
     assert (code, outcome) == (grpc.StatusCode.RESOURCE_EXHAUSTED, "not-applied")
-    assert details == "too many long requests: try again later"
+    assert details == "too many large requests: try again later"
     batch.operations[0].put.value = bytes(50_000)
     assert narrow.kv.Batch(batch, timeout=CALL_SECONDS).results[0].state == common_pb2.OK
 

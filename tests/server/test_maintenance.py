@@ -137,7 +137,7 @@ def test_a_second_one_is_refused_while_the_first_is_under_way(maintenance_of_lad
     for again in (lambda: backup(maintenance_of_laden), lambda: export(maintenance_of_laden)):
         code, details, outcome = refusal_of(again)
         assert (code, outcome) == (grpc.StatusCode.RESOURCE_EXHAUSTED, "not-applied")
-        assert "another backup or export is under way" in details
+        assert "another backup or export is in progress" in details
     rest = sum(len(part.data) for part in call)
     assert rest > LARGE_COUNT * len(LARGE_VALUE)
 
@@ -172,7 +172,7 @@ def test_one_whose_client_takes_nothing_is_given_up(
     wait_until(lambda: not laden.node.scans.is_busy, "the backup is given up")
     code, details, _ = refusal_of(lambda: list(call))
     assert code is grpc.StatusCode.UNAVAILABLE
-    assert "nothing was taken" in details
+    assert "the client read nothing" in details
 
 
 def test_one_under_way_ends_when_the_node_stops(tmp_path: Path, free_port: Callable[[], int]) -> None:

@@ -103,7 +103,7 @@ def verdict(text: str) -> str:
         each in text for each in ("not logged in", "token is not valid", "user name is empty", "invalid auth token")
     ):
         return NO_LOGIN
-    if any(each in text for each in ("permission denied", "may not ", "may look at itself")):
+    if any(each in text for each in ("permission denied", "may not ", "may view only its own account")):
         return DENIED
     return ADMITTED
 

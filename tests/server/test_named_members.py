@@ -298,7 +298,7 @@ def test_tls_below_the_minimum_version_is_refused(named: Named) -> None:
 
 
 def test_suites_that_no_node_uses_are_refused(named: Named) -> None:
-    with pytest.raises(ConfigurationError, match="--cipher-suites has no suite"):
+    with pytest.raises(ConfigurationError, match="--cipher-suites contains no supported suite"):
         negotiated(named, unchecked_tls(), cipher_suites=("TLS_RSA_WITH_RC4_128_SHA",))
 
 
@@ -336,21 +336,21 @@ def beside_etcd(config: NodeConfig) -> NodeConfig:
 
 def test_lone_node_founds_nothing_beside_etcds_data(named: Named) -> None:
     config = beside_etcd(named.config("a"))
-    with pytest.raises(DataDirectoryError, match="founds no empty cluster"):
+    with pytest.raises(DataDirectoryError, match="will not bootstrap an empty cluster"):
         named.start(config)
     assert [each.name for each in config.data_directory.iterdir()] == [".member"]
 
 
 def test_first_of_a_list_founds_nothing_beside_etcds_data(named: Named) -> None:
     a, b = restored(named, "ab", "")
-    with waiting(named, b), pytest.raises(DataDirectoryError, match="founds no empty cluster"):
+    with waiting(named, b), pytest.raises(DataDirectoryError, match="will not bootstrap an empty cluster"):
         named.start(beside_etcd(a))
 
 
 def test_no_node_founds_for_a_peer_with_etcds_data(named: Named, caplog: pytest.LogCaptureFixture) -> None:
     a, b = restored(named, "ab", "")
     with waiting(named, beside_etcd(b)), waiting(named, a):
-        wait_until(lambda: "joins only a restored member" in caplog.text, "the first node has the refusal")
+        wait_until(lambda: "can only join a restored member" in caplog.text, "the first node has the refusal")
     assert "created a cluster" not in caplog.text
 
 
@@ -392,7 +392,9 @@ def test_copy_of_a_running_member_does_not_start(named: Named) -> None:
     named.start(original).stop()
     shutil.copytree(original.data_directory, copy.data_directory)
     named.start(original)
-    refusal = f"is a copy of that of node 1, which runs at {original.raft_address}.*by itself, start it without -p"
+    refusal = (
+        f"is a copy of the directory of node 1, which runs at {original.raft_address}.*on its own, start it without -p"
+    )
     with pytest.raises(DataDirectoryError, match=refusal):
         named.start(replace(copy, peer_raft_address=original.raft_address, initial_cluster_state=None))
 

@@ -85,7 +85,7 @@ def test_a_voter_with_the_option_warns(
 
 def test_a_replica_founds_no_cluster(tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread) -> None:
     config = config_of(tmp_path, free_port, 1, learner=True)
-    with pytest.raises(ConfigurationError, match="give -p"), served_node(loop_thread, config):
+    with pytest.raises(ConfigurationError, match="set -p"), served_node(loop_thread, config):
         pass
 
 
@@ -185,5 +185,5 @@ def test_replaced_voter_votes_despite_the_option(tmp_path: Path, free_port: Call
 
 def test_advice_for_a_lost_replica_names_its_role(leader: ServedNode, replica: ServedNode) -> None:
     config = replace(wiped(replica, learner=False), auto_replace=False)
-    with pytest.raises(JoinRefused, match=r"meteora leave -i 2.*give --learner"):
+    with pytest.raises(JoinRefused, match=r"meteora leave -i 2.*pass --learner"):
         leader.thread.run(Server(config).start())

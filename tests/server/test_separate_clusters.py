@@ -105,7 +105,7 @@ def pair(named):
 @pytest.mark.parametrize(
     ("difference", "cause"),
     [
-        ({"cluster_token": "production"}, "another --initial-cluster-token"),
+        ({"cluster_token": "production"}, "a different --initial-cluster-token"),
         ({"initial_cluster": ()}, "lacks this node"),
     ],
     ids=["token", "list"],

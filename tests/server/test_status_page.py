@@ -168,11 +168,11 @@ def test_member_that_stops_answering_is_in_the_history(
         def wait_for_event(text: str) -> None:
             wait_until(lambda: text in [each.text for each in node.node.events.newest_first()], text)
 
-        wait_for_event("node 2 does not answer")
+        wait_for_event("node 2 is not responding")
         peer = Peer(port)
         thread.run(peer.start())
         try:
-            wait_for_event("node 2 answers again")
+            wait_for_event("node 2 is responding again")
         finally:
             thread.run(peer.stop())
 
@@ -262,11 +262,11 @@ def test_a_member_that_is_connected_and_does_not_say_how_it_is_is_told_from_one_
         thread.run(silent.start())
         try:
             with served_node(thread, config) as node:
-                wait_until(lambda: "Node 2 is connected, and silent." in status_of(node)["alarms"], "the alarm")
+                wait_until(lambda: "Node 2 is connected but not responding." in status_of(node)["alarms"], "the alarm")
                 status = status_of(node)
                 assert "Node 3 can't be reached." in status["alarms"]
                 states = {each["id"]: each["state"] for each in status["members"]}
-                assert states == {"1": "ok", "2": "is connected, and silent", "3": "can't be reached"}
+                assert states == {"1": "ok", "2": "is connected but not responding", "3": "can't be reached"}
         finally:
             thread.run(silent.stop())
 
@@ -320,7 +320,7 @@ def told(node: ServedNode, samples: list[Sample]) -> list[str]:
 def test_a_lag_that_grows_is_an_alarm(nodes: ServedCluster) -> None:
     lags = [LAG_ENTRIES + each for each in range(LAG_SAMPLES)]
     growing = [sample(lags={2: each}) for each in lags]
-    assert [each.startswith("Node 2 falls behind") for each in told(nodes.leader, growing)] == [True]
+    assert [each.startswith("Node 2 is falling behind") for each in told(nodes.leader, growing)] == [True]
     assert told(nodes.leader, growing[::-1]) == []
     assert told(nodes.leader, [sample(lags={2: each - LAG_ENTRIES}) for each in lags]) == []
 

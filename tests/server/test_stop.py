@@ -84,7 +84,7 @@ def test_a_membership_change_that_a_stopping_node_can_not_finish_is_left_in_doub
         leader.stop()
         assert refusal_of(changing.result) == (
             grpc.StatusCode.DEADLINE_EXCEEDED,
-            "the node is stopping: the change may yet be applied, look at the status",
+            "the node is stopping: the change may still be applied, check the cluster status",
             "unknown",
         )
 

@@ -52,7 +52,7 @@ def test_who_leads_already_goes_on_in_the_same_term(three: ServedCluster) -> Non
 def test_nobody_has_the_id_0(three: ServedCluster) -> None:
     assert refusal_of(lambda: transfer(three.leader, 0)) == (
         grpc.StatusCode.INVALID_ARGUMENT,
-        "node_id is missing: 0 is no node's id",
+        "node_id is missing: 0 is not a valid node id",
         "not-applied",
     )
 
@@ -60,7 +60,7 @@ def test_nobody_has_the_id_0(three: ServedCluster) -> None:
 def test_who_is_no_member_can_not_lead(three: ServedCluster) -> None:
     assert refusal_of(lambda: transfer(three.leader, 9)) == (
         grpc.StatusCode.FAILED_PRECONDITION,
-        "node 9 is no member of the cluster; those who could lead: 1, 2, 3",
+        "node 9 is not a member of the cluster; choose one of the voters: 1, 2, 3",
         "not-applied",
     )
 
@@ -68,14 +68,14 @@ def test_who_is_no_member_can_not_lead(three: ServedCluster) -> None:
 def test_a_follower_passes_a_refusal_on(three: ServedCluster) -> None:
     code, details, outcome = refusal_of(lambda: transfer(three.followers[0], 9))
     assert (code, outcome) == (grpc.StatusCode.FAILED_PRECONDITION, "not-applied")
-    assert details.endswith("node 9 is no member of the cluster; those who could lead: 1, 2, 3")
+    assert details.endswith("node 9 is not a member of the cluster; choose one of the voters: 1, 2, 3")
 
 
 def test_a_learner_can_not_lead(trio: ServedCluster) -> None:
     trio.leader.change(raft_pb2.AddLearnerNode, 4, NOWHERE.SerializeToString())
     assert refusal_of(lambda: transfer(trio.leader, 4)) == (
         grpc.StatusCode.FAILED_PRECONDITION,
-        "node 4 is a learner, which gets no votes; those who could lead: 1, 2, 3",
+        "node 4 is a learner, which can't be elected; choose one of the voters: 1, 2, 3",
         "not-applied",
     )
 
@@ -87,7 +87,7 @@ def test_who_is_silent_can_not_lead_and_the_leader_goes_on(trio: ServedCluster) 
     while code is grpc.StatusCode.DEADLINE_EXCEEDED:  # It was heard just before it stopped, and so it was tried.
         code, details, outcome = refusal_of(lambda: transfer(leader, silent.config.node_id))
     assert (code, outcome) == (grpc.StatusCode.FAILED_PRECONDITION, "not-applied")
-    assert details.startswith(f"node {silent.config.node_id} at {silent.config.raft_address} is silent")
+    assert details.startswith(f"node {silent.config.node_id} at {silent.config.raft_address} is not responding")
     assert leader.put(b"k", b"v").state == common_pb2.OK
 
 

@@ -131,7 +131,7 @@ SOMEWHERE = common_pb2.NodeAddress(raft_address="127.0.0.1:1")
 def test_who_does_not_say_who_and_where_it_is_does_not_join(alone: ServedNode, request_: peer_pb2.JoinReq) -> None:
     assert refusal_of(lambda: alone.peer.Join(request_, timeout=CALL_SECONDS)) == (
         grpc.StatusCode.INVALID_ARGUMENT,
-        "who joins has a node_id and an instance_id that are not 0, and a raft_address",
+        "a join request requires a non-zero node_id or a name, a non-zero instance_id, and a raft_address",
         "not-applied",
     )
     assert list(alone.node.members.by_id) == [1]
