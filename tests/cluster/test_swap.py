@@ -21,7 +21,8 @@ import grpc
 import pytest
 
 from meteora.client import AsyncClient, Client
-from meteora.migrate.etcd_members import fetch_members
+from meteora.errors import RequestError
+from meteora.migrate.etcd_members import _save, fetch_members
 from meteora.pb.etcd import rpc_pb2 as pb
 from meteora.pb.etcd.rpc_pb2_grpc import KVStub, WatchStub
 from tests.certificates import Authority
@@ -68,10 +69,26 @@ def test_check_logs_in_again_for_a_snapshot(make: Make, monkeypatch: pytest.Monk
     assert file.tell()
 
 
+def test_check_says_that_a_snapshot_needs_root(make: Make) -> None:
+    members = (a,) = make("a")
+    run_etcd(members, "--bcrypt-cost=4")
+    for name in ("root", "reader"):
+        a.call("Auth.UserAdd", pb.AuthUserAddRequest(name=name, password="secret"))
+    a.call("Auth.UserGrantRole", pb.AuthUserGrantRoleRequest(user="root", role="root"))
+    a.call("Auth.AuthEnable", pb.AuthEnableRequest())
+
+    async def fetch():
+        async with AsyncClient(a.address, username="reader", password="secret", timeout_seconds=60) as client:
+            await _save(client._calls, io.BytesIO())
+
+    with pytest.raises(RequestError, match=r"permission denied.*needs the role root"):
+        asyncio.run(fetch())
+
+
 def obstacles_of(endpoints: str, *arguments: str) -> str:
     """Return the obstacles that `meteora check-etcd` finds."""
     checked = meteora("check-etcd", "-a", endpoints, *arguments)
-    obstacles = "\n".join(line for line in checked.stdout.splitlines() if line.startswith("blocker: "))
+    obstacles = "\n".join(line for line in checked.stdout.splitlines() if line.startswith("obstacle: "))
     assert checked.returncode == bool(obstacles), checked
     return obstacles
 
@@ -592,7 +609,7 @@ def test_check_reports_a_sound_cluster_and_changes_nothing(make: Make) -> None:
         "alarms: none",
         "space: ",
         "pause: ",
-        "not checked: the data of member c",
+        "not seen: the data of member c",
     )
     assert [each for each in facts if each not in checked.stdout] == []
     a.metadata = (("token", a.call("Auth.Authenticate", pb.AuthenticateRequest(name="root", password="secret")).token),)
