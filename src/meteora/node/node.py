@@ -335,8 +335,8 @@ class Node:
         encoded = change.encode()
         if len(encoded) > MAX_USERS_CHANGE_BYTES:
             raise ChangeRefused(
-                f"this changes {len(encoded)} bytes of users and roles at once, and the limit is "
-                f"{MAX_USERS_CHANGE_BYTES}: split large roles, or grant each role to fewer users"
+                f"a change to users and roles of {len(encoded)} bytes exceeds the limit of {MAX_USERS_CHANGE_BYTES}: "
+                "split large roles, or grant each role to fewer users"
             )
         return self._write_own(CommandKind.CHANGE_USERS, b"", encoded, deadline)
 
@@ -412,7 +412,7 @@ class Node:
         except TooCostly as cause:
             raise NotReported(f"the write was applied, but has no response: {cause}") from None
         except (NotApplied, Overloaded) as cause:
-            raise OutcomeUnknown(f"the write was applied, and its response could not be read: {cause}") from None
+            raise OutcomeUnknown(f"the write was applied, but its response could not be read: {cause}") from None
 
     async def catch_up(self, deadline: float) -> None:
         """Wait until all writes acknowledged before the call are applied locally. See `get` for errors."""

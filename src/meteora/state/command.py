@@ -183,7 +183,7 @@ def has_kind(data: bytes, kind: int) -> bool:
 def decode_batch(data: bytes) -> list[Command]:
     """Decode the commands in an entry's data. Raises `Corruption` unless it is a complete, valid batch."""
     if data[:1] != _VERSION:
-        raise Corruption(f"a batch of commands begins with {data[:1]!r}: it was written by another release")
+        raise Corruption(f"a command batch has unknown version {data[:1]!r}: it was written by another release")
     commands: list[Command] = []
     offset, end = 1, len(data)
     header_bytes = _HEADER.size

@@ -50,10 +50,10 @@ def refusal_of(batch: bytes, level: int) -> str:
             if command[0] is not CommandKind.PUT and command[0] is not CommandKind.DELETE:
                 _ensure_applicable(command, level)
                 if command.kind in ALONE and len(commands) > 1:
-                    raise Corruption(f"{command.kind.name} with other commands in one entry")
+                    raise Corruption(f"{command.kind.name} must be the only command in its entry")
     except Corruption as error:
         return str(error)
-    return "" if commands else "a batch without commands"
+    return "" if commands else "the batch has no commands"
 
 
 def _ensure_applicable(command: Command, level: int) -> None:
@@ -64,9 +64,9 @@ def _ensure_applicable(command: Command, level: int) -> None:
             _ensure_transaction(decoded, command.kind, level)
         return
     if command.kind is not CommandKind.CHANGE_USERS:
-        raise Corruption(f"only a leader proposes {command.kind.name}")
+        raise Corruption(f"a follower can't propose {command.kind.name}")
     if level < LEVEL_OF_USERS:
-        raise Corruption(f"{command.kind.name} at feature level {level}")
+        raise Corruption(f"{command.kind.name} is not supported at feature level {level}")
     # Require the canonical encoding. Unknown or duplicate fields could be nested so deeply that they parse here but
     # exceed the recursion limit on a deeper stack.
     if Change.decode(command.value).encode() != command.value:
@@ -82,4 +82,4 @@ def _ensure_transaction(transaction: Transaction, kind: CommandKind, level: int)
     if level < LEVEL_OF_UNDO and Reach(transaction).has_last_changes:
         raise Corruption(f"a last-change compare is not supported at feature level {level}")
     if may_change_twice(transaction):
-        raise Corruption("a transaction that changes a key twice")
+        raise Corruption("a transaction changes a key twice")

@@ -70,7 +70,7 @@ class Bump(NamedTuple):
             base, exponent = 2, 53 if latest + MIN_DISTANCE < 2**53 else 63
         if revision >= base**exponent:
             raise ConfigurationError(
-                f"the revision would rise from {latest} to {revision}, and must stay below {base}^{exponent}: check "
+                f"the revision would rise from {latest} to {revision}, but must stay below {base}^{exponent}: check "
                 "this host's clock, or choose a smaller step with --bump-revision"
             )
         return revision

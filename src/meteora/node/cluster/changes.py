@@ -168,7 +168,7 @@ class MembershipChanges:
         """Wait until a learner is a voter, on any node. Raises `OutcomeUnknown`."""
         while learner not in self._membership.members.configuration.voters:
             if self._lifecycle.is_over or self._loop.time() >= deadline:
-                raise OutcomeUnknown(f"node {learner} becomes a voter when it has caught up")
+                raise OutcomeUnknown(f"node {learner} is still a learner: it will be promoted once it has caught up")
             await self._lifecycle.next_tick()
         await self.spread_promotions(deadline)
 
@@ -246,7 +246,9 @@ class MembershipChanges:
         try:
             await self._applied_here(deadline)
         except NotApplied as error:
-            raise OutcomeUnknown("another leader took over, which may or may not know of the change") from error
+            raise OutcomeUnknown(
+                "leadership changed before the change was confirmed: check the cluster status"
+            ) from error
 
     def _try_propose_empty(self) -> bool:
         """Propose an empty entry. Return False if the core can't accept it, as during a leadership transfer."""

@@ -158,7 +158,7 @@ class Leadership:
         """
         self._lifecycle.ensure_running()
         if not self._raw.leads:
-            raise NotApplied(f"node {self._node_id} doesn't lead; nothing was changed, try again")
+            raise NotApplied(f"node {self._node_id} is not the leader; nothing was changed, try again")
         self._transfer(successor)
         while self._raw.leader_id != successor:
             self._ensure_may_succeed(successor, deadline)

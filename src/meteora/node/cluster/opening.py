@@ -43,7 +43,7 @@ class Opening:
     def start(self) -> None:
         """Open a closed node in the background, once it has caught up and `note_caught_up` has persisted that."""
         if self._note_caught_up is not None:
-            _log.info("closed to clients until it has caught up")
+            _log.info("closed to clients until caught up")
             self._lifecycle.own(self._open(self._note_caught_up))
 
     async def _open(self, note_caught_up: Callable[[], Awaitable[bool]]) -> None:
@@ -75,5 +75,5 @@ class Opening:
         while not self.is_open:
             self._lifecycle.ensure_running()
             if asyncio.get_running_loop().time() >= deadline:
-                raise NotApplied("the node is a new member, and has not caught up: nothing was done, try another one")
+                raise NotApplied("the node is a new member and has not caught up: nothing was done, try another node")
             await self._lifecycle.next_tick()

@@ -96,9 +96,9 @@ class PromiseRecord:
             raise DirectoryDamaged(
                 f"the data of node {self._node_id} is an old copy: node {peer} has seen this member at entry {index} "
                 f"in term {promises.term}, but it is in term {term}, and {end_of(self._log)}. Start the member with "
-                "its latest directory. If that is lost and the cluster has a leader, start it with --auto-replace; or "
-                f"run 'meteora leave -i {self._node_id}' at another member, and start it with -p and an empty "
-                "directory. Without a leader, keep this directory: it may be the newest that is left"
+                "its latest directory. If that is lost and the cluster has a leader, start it with --auto-replace; "
+                f"or run 'meteora leave -i {self._node_id}' on another member, then start this node with -p and an "
+                "empty directory. Without a leader, keep this directory: it may be the newest remaining copy"
             )
 
     def note_welcome(self) -> None:

@@ -32,7 +32,7 @@ from meteora.storage.promises_file import create_promises
 from meteora.storage.raft_log import RaftLog
 from meteora.storage.rocks import CORRUPTION_ADVICE
 
-FOREIGN: Final = "this state does not belong to the log beside it: it has the members of another cluster"
+FOREIGN: Final = "this state does not belong to the log: it has the members of another cluster"
 
 
 def ensure_own_state(directory: DataDirectory, log: RaftLog, state_machine: StateMachine) -> None:
@@ -40,8 +40,8 @@ def ensure_own_state(directory: DataDirectory, log: RaftLog, state_machine: Stat
     path, index, term = state_machine.database.path, state_machine.applied_index, state_machine.applied_term
     if index and log.term(index) != term:
         raise Corruption(
-            f"{path}: this state does not belong to the log beside it: its last entry is {index}@{term}, and "
-            f"{index}@{log.term(index)} in the log. {CORRUPTION_ADVICE}"
+            f"{path}: this state does not belong to the log: its last entry is {index}@{term}, but the log has "
+            f"{index}@{log.term(index)}. {CORRUPTION_ADVICE}"
         )
     assert directory.identity is not None
     members, first_index = Members.decode(state_machine.membership), log.first_index()

@@ -283,9 +283,9 @@ def _alarms(node_id: int, usage: DiskUsage) -> list[Alarm]:
         alarms.append(Alarm(node_id, Shortage.QUOTA, message))
     if usage.is_disk_low:
         message = (
-            f"the disk of node {node_id} has {size_text(usage.free_bytes)} free, and "
-            f"{size_text(usage.min_free_bytes)} have to stay free (--min-free-bytes): free up disk space, or delete "
-            "keys that are not needed"
+            f"the disk of node {node_id} has {size_text(usage.free_bytes)} free, and the minimum is "
+            f"{size_text(usage.min_free_bytes)} (--min-free-bytes): free up disk space, or delete keys that are not "
+            "needed"
         )
         alarms.append(Alarm(node_id, Shortage.DISK_SPACE, message))
     return alarms

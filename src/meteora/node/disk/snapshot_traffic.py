@@ -91,7 +91,7 @@ class SnapshotSending:
         _log.info("sending a snapshot", peer=peer, index=source.manifest.index)
         await transport.send_snapshot(peer, Outgoing(message.term, source))
         self._counts.snapshots_sent += 1
-        _log.info("a snapshot was sent", peer=peer, index=source.manifest.index)
+        _log.info("sent a snapshot", peer=peer, index=source.manifest.index)
         return True
 
 

@@ -239,7 +239,7 @@ class IncomingSnapshots:
             raise SnapshotOvertaken(manifest, commit_index)
         current = self.current
         if current is not None and (current.is_taken or term < current.term):
-            raise SnapshotUnwanted("another snapshot is being received here")
+            raise SnapshotUnwanted("another snapshot is already being received")
         _log.info("receiving a snapshot", sender=sender, index=manifest.index, mebibytes=_mebibytes(manifest))
         self.current = Incoming(self, term, manifest, take)
         return self.current

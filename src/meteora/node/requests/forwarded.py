@@ -44,7 +44,7 @@ class ForwardedProposals:
 
     def _is_applicable(self, entry: Entry, sender: int, level: int) -> bool:
         is_command = entry.kind is EntryKind.COMMAND
-        refusal = refusal_of(entry.data, level) if is_command else f"only a leader proposes a {entry.kind.name}"
+        refusal = refusal_of(entry.data, level) if is_command else f"a follower can't propose {entry.kind.name}"
         if refusal:
             self._refusals.warning("rejected a proposal that can't be applied", sender, member=sender, reason=refusal)
         return not refusal

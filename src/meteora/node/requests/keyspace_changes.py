@@ -143,7 +143,7 @@ class KeyspaceChanges:
         client: Client = None,
     ) -> Written:
         if len(value) > MAX_TRANSACTION_BYTES:
-            raise TooCostly(f"the write would take over {MAX_TRANSACTION_BYTES} bytes in the log: split it")
+            raise TooCostly(f"the write would exceed {MAX_TRANSACTION_BYTES} bytes in the log: split it")
         if request_id is None:
             return self._write_own(kind, b"", value, deadline, transaction, client)
         return self._write(named(kind, request_id, b"", value, transaction), deadline, client)

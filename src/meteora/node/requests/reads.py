@@ -107,7 +107,7 @@ class ReadRounds:
     ) -> asyncio.Future[Any]:
         count = self._count + len(self._running) + 1
         if count > MAX_PENDING_READS and not self._held_reads.admit(client, 1, MAX_PENDING_READS, count):
-            raise Overloaded(f"{len(self)} reads are pending already: try again later")
+            raise Overloaded(f"{len(self)} reads are already pending: try again later")
         result = self._loop.create_future()
         read = PendingRead(key, query, deadline, result, client)
         if len(key) > LONG_KEY_BYTES:
@@ -245,7 +245,7 @@ def _alive(
         if read.result.done():
             continue
         if read.deadline <= now:
-            read.result.set_exception(error(f"{why}: the read was not answered, try again"))
+            read.result.set_exception(error(f"{why}: the read did not complete, try again"))
         else:
             alive.append(read)
     return alive

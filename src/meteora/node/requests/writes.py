@@ -224,7 +224,7 @@ class PendingWrites:
 
     def _overload(self, command: Command) -> RequestError:
         self.failed += 1
-        pending = f"{len(self)} writes of {self._bytes} bytes are pending already"
+        pending = f"{len(self)} writes of {self._bytes} bytes are already pending"
         if command.retry:
             return OutcomeUnknown(f"{pending}: the write was not retried, and an earlier attempt may have been applied")
         return Overloaded(f"{pending}: try again later")
@@ -414,7 +414,9 @@ def unanswered(why: str, *, may_be_applied: bool) -> RequestError:
     """Return the error for a write that did not complete, with `why` as the reason."""
     if not may_be_applied:
         return NotApplied(f"{why}: the write was not applied, try again")
-    return OutcomeUnknown(f"{why}: the write may have been applied, or may yet be; a retry with its request id is safe")
+    return OutcomeUnknown(
+        f"{why}: the write may have been applied, or may be applied later; a retry with its request id is safe"
+    )
 
 
 def _expired() -> OutcomeUnknown:

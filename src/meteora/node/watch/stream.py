@@ -86,7 +86,7 @@ class Ending(Enum):
     """The reason why a stream has ended, delivered as its last item."""
 
     STOPPED = "the node is stopping"
-    CLOSED = "its reader has gone"
+    CLOSED = "the reader disconnected"
     NO_LEADER = "the stream requires a leader, and there has been none for too long"
 
 

@@ -228,7 +228,7 @@ class Watches:
         """See `WatchStream.watch`."""
         size_bytes = _size_bytes(selection)
         if self._watches_bytes + size_bytes > MAX_WATCHES_BYTES:
-            raise Overloaded("this node has too many watches already: cancel some, or use another node")
+            raise Overloaded("this node has too many watches: cancel some, or use another node")
         self._watches_bytes += size_bytes
         watch = Watch(stream, selection, start_revision or self.revision + 1)
         stream.watches[watch] = None

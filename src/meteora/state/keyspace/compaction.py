@@ -56,7 +56,7 @@ class Sweep(NamedTuple):
 def decode_sweep(record: bytes) -> Sweep:
     """Decode a sweep record. Raises `Corruption`."""
     if len(record) <= _REVISION_BYTES:
-        raise Corruption(f"{record.hex()} is not a sweep")
+        raise Corruption(f"{record.hex()} is not a valid sweep record")
     return Sweep(decode_revision(record[:_REVISION_BYTES]), record[_REVISION_BYTES:])
 
 

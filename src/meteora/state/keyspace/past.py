@@ -58,7 +58,7 @@ def ensure_readable(revision: int, revisions: Revisions) -> None:
         raise InvalidRequest(f"revision {revision} does not exist yet: the latest is {revisions.latest}")
     if revision < revisions.compacted:
         raise HistoryGone(
-            f"revision {revision} is compacted, and the oldest one is {revisions.compacted}. {HISTORY_ADVICE}"
+            f"revision {revision} is compacted: the oldest readable revision is {revisions.compacted}. {HISTORY_ADVICE}"
         )
 
 
