@@ -7,7 +7,9 @@ from meteora.observability.histogram import DISK_SECONDS, Histogram
 from meteora.state.keyspace.store import Revisions
 
 SLOW_APPLY_SECONDS: Final = 0.1
-"""Seconds after which applying a batch counts as slow, as in etcd. Applying blocks the loop, and so heartbeats."""
+"""Seconds after which applying a batch counts as slow, as in etcd. Applying blocks the event loop and delays
+heartbeats.
+"""
 
 
 @dataclass(slots=True)

@@ -47,7 +47,7 @@ class RevisionTimes:
         retention.
         """
         self._started_at: float | None = None
-        """The loop's time at which the running time was 0."""
+        """The event loop time at which the running time was 0."""
         self._checked_at = 0.0
         self._marked_at: float | None = None
         self._marked_term = 0

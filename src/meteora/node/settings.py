@@ -19,7 +19,7 @@ class NodeSettings:
     instance_id: int
     """The id of this node's data directory."""
     run_id: int
-    """A random nonzero id of this run of the node."""
+    """A random nonzero id that changes at every start."""
     tick_seconds: float
     election_ticks: int
     heartbeat_ticks: int

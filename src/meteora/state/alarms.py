@@ -22,7 +22,7 @@ class AlarmChange(NamedTuple):
     is_raised: bool
 
     def encode(self) -> bytes:
-        """Return the value of the command."""
+        """Encode the change as a command value."""
         return _CHANGE.pack(*self)
 
 

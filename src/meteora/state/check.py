@@ -41,7 +41,7 @@ class FoundState:
     keys: int = 0
     sessions: int = 0
     position: tuple[int, int] | None = None
-    """Index and term of the entry that was applied last; None if that can't be read."""
+    """Index and term of the last applied entry, or None if unreadable."""
     membership: bytes = b""
 
 

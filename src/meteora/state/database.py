@@ -4,7 +4,8 @@ RocksDB's write-ahead log is disabled, because the Raft log serves that purpose.
 entries after `flushed_index` may then have to be replayed.
 
 The threads read, flush, copy, scan and compact while the state machine writes. Long-running work is throttled
-(`meteora.storage.throttle`), and `abandon` cancels it. A snapshot can replace the database: see `replace`.
+(`meteora.storage.throttle`), and `abandon` or `abandon_long_write` cancels it. A snapshot can replace the database: see
+`replace`.
 """
 
 import math
@@ -116,7 +117,7 @@ class StateDatabase:
         self._long_write: Throttle | None = None
         """The throttle of the long write in progress."""
         self._throttles: set[Throttle] = set()
-        """The throttles of all long-running work in progress."""
+        """The throttles of all `throttled` work in progress."""
         self._built: list[State] = []
         """States returned by `build` that are neither installed nor discarded."""
         self.are_snapshots_urgent = False
@@ -225,7 +226,7 @@ class StateDatabase:
 
     @property
     def unflushed_bytes(self) -> int:
-        """Bytes of entries that would have to be replayed if the node crashed now."""
+        """Approximate bytes of entries that would have to be replayed if the node crashed now."""
         return self._written_bytes - self._flushed_bytes
 
     def needs_flush(self) -> bool:

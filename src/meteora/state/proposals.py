@@ -34,7 +34,7 @@ _VALUE_DECODERS: Final[Mapping[CommandKind, Callable[[bytes], object]]] = {
     CommandKind.COPY_KEYS: decode_copied_keys,
     CommandKind.COPY_REVISIONS: decode_copied_revisions,
 }
-"""Value decoders for the commands of feature level 2. Each raises `Corruption` for an invalid value."""
+"""Value decoders for the level 2 commands that followers may propose. Each raises `Corruption` for an invalid value."""
 
 
 def refusal_of(batch: bytes, level: int) -> str:

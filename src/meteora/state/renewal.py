@@ -57,7 +57,7 @@ class Bump(NamedTuple):
     distance: int | None = None
     """Revisions to skip, if the operator overrides the clock."""
     age_seconds: float = 0.0
-    """Seconds since the data were saved; 0 if unknown."""
+    """Seconds since the data was saved; 0 if unknown."""
 
     def above(self, latest: int) -> int:
         """Return the first revision for data that ends at `latest`. Raise `ConfigurationError` if it is too high."""
@@ -83,8 +83,8 @@ class Bump(NamedTuple):
         age = min(int(max(self.age_seconds, 0) * clock.revisions_per_second), now)
         if latest < min(now, now - age + SKEW_SECONDS * clock.revisions_per_second):
             return now
-        # The data were ahead of the clock when they were saved. The minimum rises with time, or two restores of one
-        # backup would both begin there. It rises at half the clock's rate, so that the clock overtakes it.
+        # The data was ahead of the clock when it was saved. The minimum rises with time, or two restores of one backup
+        # would start at the same revision. It rises at half the clock's rate, so that the clock overtakes it.
         return max(now, latest + MIN_SECONDS * clock.revisions_per_second + max(now - latest, age) // 2)
 
 

@@ -41,8 +41,9 @@ class WriteResult(NamedTuple):
     effect: Result = None
     """The effect of the command, or the reason why it was rejected."""
     replaced: list[bytes | None] | None = None
-    """`Keyspace.replaced` of a put or a transaction that this node has just applied. It saves a read of the history.
-    Empty for a delete that has found no key."""
+    """`Keyspace.replaced` of a put or `TRANSACTION` command that this node has just applied, which saves a history
+    read. Empty for a delete of a missing key.
+    """
     command_value: bytes | None = None
     """The command's value if it has `keeps_result`. Used to detect a request id reused for a different write."""
 
@@ -54,4 +55,4 @@ class Applied(NamedTuple):
     sequence: int
     outcome: Outcome
     result: WriteResult | None = None
-    """The result, or None for a duplicate or expired command."""
+    """The result. None for a duplicate or expired command, and for a rejected one below feature level 2."""

@@ -66,7 +66,7 @@ class Session:
     def judge(self, sequence: int, first_outstanding: int, retry: bool) -> Outcome:
         """Return a command's outcome. If it is APPLIED, the sequence number is marked as done."""
         if sequence == self.done_through + 1 and first_outstanding <= sequence and not self.above:
-            # Fast path for nearly every write. It is equivalent to the code below, because done_through has passed
+            # Fast path for nearly every write. It is equivalent to the code below, because done_through has reached
             # born_at when `above` is empty.
             self.done_through = sequence
             self.known_from = max(self.known_from, first_outstanding)

@@ -33,7 +33,7 @@ ROOT: Final = "root"
 """The name of the superuser and of the role with all permissions."""
 
 MAX_NAME_CHARACTERS: Final = 128
-"""Longest name of a user or a role."""
+"""Maximum characters in a user or role name."""
 
 SECRET_BYTES: Final = 32
 """Bytes of the secret that members use to authenticate each other."""

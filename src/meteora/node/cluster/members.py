@@ -94,7 +94,7 @@ class Members(NamedTuple):
     removed: tuple[tuple[int, int], ...] = ()
     """(node id, instance id) of former members, oldest first; at most `MAX_REMOVED`."""
     removed_last: int = 0
-    """The number of members that the most recent removal removed."""
+    """The number of members dropped by the most recent removal."""
 
     def after(self, change: ConfChange, configuration: Configuration) -> "Members":
         """Return the membership after `change`, which resulted in `configuration`."""

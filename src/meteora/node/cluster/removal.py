@@ -34,7 +34,7 @@ class Removal(Enum):
     WHILE_RUNNING = "while running"
     """The node was a member during this run."""
     WHILE_DOWN = "while down"
-    """The node has not known a leader during this run, so it was removed before it started."""
+    """The node has not known a leader during this run, so it is assumed to have been removed before it started."""
 
 
 class OwnRemoval:

@@ -45,7 +45,7 @@ MOST_FREE_BYTES: Final = 1 << 30
 """
 
 SMALL_DISK_SHARE: Final = 4
-"""On a disk of less than four times the lower bound, a quarter of the disk has to stay free."""
+"""Divisor of the disk size that caps the default minimum free space on small disks."""
 
 RESERVE_BYTES: Final = 256 << 20
 """Bytes above the quota for writes that help to free space, such as claiming a job. This exceeds one second of writes,
@@ -86,7 +86,7 @@ class SpaceMonitor:
         self.alarms: tuple[Alarm, ...] = ()
         """The active space alarms. Puts are rejected while there are any."""
         self._others: dict[int, tuple[float, DiskUsage]] = {}
-        """By member: the time of its last report, and the report."""
+        """The arrival time and content of each peer's last report."""
         self._due_at = 0.0
         self._has_measurement_failed = False
         """Whether the last attempt to measure free space failed."""
@@ -147,7 +147,7 @@ class SpaceMonitor:
         return 0 if self.is_short else self.free_bytes - self.own.min_free_bytes
 
     def fullest_disk(self) -> tuple[int, int] | None:
-        """Return (free bytes, node id) of the fullest disk with less free than twice its state size, or None."""
+        """Return (free bytes, node id) of the fullest disk whose free space is under twice its state size, or None."""
         usages = {member: usage for member, (_, usage) in self._others.items()} | {self._node_id: self.own}
         tight = (
             (each.free_bytes, member)

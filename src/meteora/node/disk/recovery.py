@@ -82,7 +82,7 @@ def entries_between(log: RaftLog, low: int, high: int) -> Iterator[Entry]:
 
 
 def _runs(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
-    """Yield command entries in batches of up to `REPLAY_BATCH_BYTES`, and each membership change alone."""
+    """Yield command entries in batches of about `REPLAY_BATCH_BYTES`, and each membership change alone."""
     run: list[Entry] = []
     size_bytes = 0
     for entry in entries:

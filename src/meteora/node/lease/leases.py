@@ -53,7 +53,7 @@ RECORDED_AT_ONCE: Final = 500
 """Maximum remaining TTLs that one command records."""
 
 AMPLE_TTL_SECONDS: Final = 3
-"""The shortest lease that has over a second left when its remaining time is first recorded."""
+"""The shortest TTL that has over a second left when the remaining time is first recorded."""
 
 SLOW_LOG_SECONDS: Final = 0.5
 """Seconds from appending an entry to applying it, above which the log counts as slow."""

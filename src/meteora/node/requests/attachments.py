@@ -21,7 +21,7 @@ class Attachments:
         self._raw = raw
         self._searched_index = 0
         self._last_indexes: dict[int, int] = {}
-        """The last searched entry that puts a key with each lease."""
+        """By lease, the index of the last searched entry that puts a key with that lease."""
         self._copy_index = 0
         """The last searched entry that copies keys, which may have any lease."""
         self._may_step = True

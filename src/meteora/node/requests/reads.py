@@ -25,7 +25,7 @@ MAX_PENDING_READS = 65_536
 
 LONG_KEY_BYTES = 1024
 MAX_LONG_KEYS_BYTES = 64 << 20
-"""Maximum total bytes of pending keys longer than `LONG_KEY_BYTES`. Shorter keys can't add up to more."""
+"""Maximum total bytes of pending keys longer than `LONG_KEY_BYTES`. `MAX_PENDING_READS` bounds shorter keys."""
 
 _CONTEXT = struct.Struct(">QQQ")
 

@@ -26,7 +26,7 @@ from meteora.state.machine import StateMachine
 from meteora.state.users import Change
 
 RECHECK_SECONDS: Final = 0.25
-"""Seconds between two searches of the entries that a renewal waits for."""
+"""Seconds between checks of the unapplied entries that block a lease renewal."""
 
 _OUTDATED: Final = "this node lost leadership, and users or roles have changed since"
 

@@ -19,7 +19,7 @@ from meteora.node.requests.reads import ReadRounds
 from meteora.state.machine import StateMachine
 
 PROBE_SECONDS, BUSY_PROBE_SECONDS = 1.0, 0.02
-"""Seconds between two probes, without and with stale reads. Each costs the leader a round of heartbeats."""
+"""Minimum seconds between probes, without and with stale reads. Each probe is a ReadIndex request to the leader."""
 
 BEHIND_SECONDS = 3.0
 """State age in seconds above which a node catches up before it rejects a caller. This allows for one lost and one late

@@ -111,13 +111,13 @@ class PendingWrite:
         return not self.is_queued and self.sent_at is not None and self.sent_at <= time
 
     def answer(self, result: WriteResult | None) -> None:
-        """Give all callers the result."""
+        """Complete all callers' futures with the result."""
         for waiter in (self.result, *(self.retries or ())):
             if not waiter.done():
                 waiter.set_result(result)
 
     def fail(self, error: RequestError) -> None:
-        """Give all callers an error."""
+        """Fail all callers' futures with the error."""
         for waiter in (self.result, *(self.retries or ())):
             if not waiter.done():
                 waiter.set_exception(error)
@@ -158,7 +158,7 @@ class PendingWrites:
         self.refusal = ""
         """Why puts are refused; empty if they are accepted."""
         self.failed = 0
-        """The number of writes that were rejected, or failed while a caller was waiting."""
+        """The number of rejected or failed writes, excluding cancellations, conflicts and reused request ids."""
 
     def __len__(self) -> int:
         return self._count
@@ -325,7 +325,7 @@ class PendingWrites:
         self._first_outstanding = first
 
     def has_in_flight(self, since: float) -> bool:
-        """Return whether a write that was sent at this time or before is not applied."""
+        """Return whether any write sent at or before `since` is still in flight."""
         writes = chain(self._own.values(), self._others.values(), self._abandoned.values())
         return any(write.is_in_flight_since(since) for write in writes)
 

@@ -113,7 +113,7 @@ class WatchStream:
         self.is_read = False
         """Whether the reader has drained the queue and is waiting for more."""
         self.on_item: Callable[[], None] | None = None
-        """Called when a reader that waits should `poll` again."""
+        """Callback that wakes a waiting reader to `poll` again."""
 
     @property
     def revision(self) -> int:

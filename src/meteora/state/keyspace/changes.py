@@ -72,9 +72,9 @@ class Keyspace:
         self.compacted_revision = compacted_revision
         self.versions = LatestVersions(records)
         self.deletions = 0
-        """Approximate records deleted since the node started. Their tombstones slow scans until compacted."""
+        """Approximate records deleted since the state was loaded. Their tombstones slow scans until compacted."""
         self.puts = 0
-        """Puts since the node started."""
+        """Puts since the state was loaded."""
         self.history = History()
         self.leases = Leases(leases or {}, attached)
         self.is_bounded = True

@@ -47,7 +47,7 @@ class Counts:
         self._sorted: list[RangeAt] = []
         """The cached ranges, sorted. Several clients may be on different pages of one list at one revision."""
         self._last: dict[tuple[bytes, bytes], RangeAt] = {}
-        """For each range the entry that was added last."""
+        """The most recently added entry for each range."""
         self._lock = Lock()
 
     def count(self, view: View, revisions: Revisions, wanted: RangeAt) -> int:

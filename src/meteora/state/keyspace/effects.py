@@ -8,13 +8,13 @@ class Refusal(IntEnum):
     """The reason why a command was rejected."""
 
     NO_LEASE = 1
-    """A put names a lease that does not exist."""
+    """A command refers to a lease that does not exist."""
     NO_KEY = 2
     """A put keeps the value or the lease of a key that does not exist."""
     COMPACTED = 3
-    """A read requests a compacted revision."""
+    """A read or a compaction requests a revision that is already compacted."""
     FUTURE = 4
-    """A read requests a future revision."""
+    """A read or a compaction requests a future revision."""
     LEASE_EXISTS = 5
     """A grant uses the id of an existing lease."""
     OTHER_TERM = 6

@@ -41,7 +41,7 @@ REVISION_BYTES: Final = 16 << 20
 """Bytes of encoded events in a page beyond which only the first selection gets the current revision."""
 
 MAX_REVISION_BYTES: Final = 256 << 20
-"""Maximum event bytes of one revision per selection. Beyond this, its watches are cancelled as compacted."""
+"""Maximum event bytes per selection in a page. If one revision exceeds it, its watches are cancelled as compacted."""
 
 JOINED_EVENTS: Final = 1_000
 JOINED_BYTES: Final = 256 << 10
@@ -107,7 +107,7 @@ class Page(NamedTuple):
     """The first revision after the page, for each selection."""
     encoded: Mapping[Selection, Sequence[EncodedEvents]]
     too_long: Selection | None = None
-    """The selection whose next revision exceeds `MAX_REVISION_BYTES`."""
+    """The selection whose next revision would take it past `MAX_REVISION_BYTES`, if any."""
 
 
 def wants(selection: Selection, change: Change) -> bool:
@@ -147,7 +147,7 @@ def encode_events(values: Values, selection: Selection, changes: Iterable[Change
 
 
 def split_events(events: Sequence[bytes], max_bytes: int) -> Iterator[Sequence[bytes]]:
-    """Split events into chunks smaller than `max_bytes`. Only a single-event chunk can reach that size."""
+    """Split events into chunks smaller than `max_bytes`. An event of at least that size gets its own chunk."""
     start = size_bytes = 0
     for position, event in enumerate(events):
         size_bytes += len(event)

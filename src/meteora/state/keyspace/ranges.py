@@ -35,7 +35,7 @@ PART_BYTES: Final = 1 << 20
 """Soft limit on the bytes of pairs in one stream message."""
 
 LONG_KEYS: Final = 4_000
-"""Number of keys above which a read cannot finish within `BRIEF_STEPS`."""
+"""Estimated number of keys above which a full range read can't finish within `BRIEF_STEPS`."""
 
 JOINED_PAIRS: Final = 1_000
 """Number of cached pairs joined at a time."""

@@ -50,7 +50,7 @@ from meteora.state.keyspace.transaction import is_in_range
 _new = tuple.__new__
 
 PAGE_KEYS: Final = 256
-"""Keys or deletion markers read per page. No other thread runs while a page is read."""
+"""Keys or deletion markers read per page. Reading a page holds the GIL."""
 
 UNDONE_CHANGES: Final = 1_000
 """Changes that a range read undoes up front. A few often follow a transaction before its response is built."""
@@ -117,7 +117,7 @@ Found = tuple[bytes, bytes]
 """A key and the record of its version."""
 
 _Ranked = tuple[bytes, bytes, bytes]
-"""The attribute that a key is sorted by, the key, and its record."""
+"""The sort value, the key, and the key's record."""
 
 _RANK: Final = itemgetter(0)
 _RANKS_AT: Final = {

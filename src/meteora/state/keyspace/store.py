@@ -175,7 +175,7 @@ class KeyspaceStore:
     def is_long(self, command: Command) -> bool:
         """Return whether an `ALONE` command is too slow for the event loop.
 
-        This prefetches the command's ranges, so the command must be applied next.
+        This may prefetch the command's ranges, so the command must be applied next.
         """
         match command.kind:
             case CommandKind.RANGE_TRANSACTION if len(command.value) > LONG_VALUES_BYTES:

@@ -51,7 +51,7 @@ class Run:
         self.keys = keys
         self.records = records
         self.pairs = pairs
-        """Each key as `encode_pair` returns it."""
+        """The pairs, encoded by `encode_pair`."""
 
     def size_bytes(self) -> int:
         """Estimate the run's memory use."""

@@ -13,7 +13,7 @@ from typing import Final
 from meteora.state.keyspace.records import Change, revision_of
 
 RECENT_CHANGES: Final = 64
-"""Maximum changes returned to a reader, and maximum change records cached (up to about 2 MiB)."""
+"""Maximum changes returned to a reader, and maximum change records cached (typically at most 2 MiB)."""
 
 # Twice as fast as the class constructor (see `meteora.state.command`).
 _new = tuple.__new__
