@@ -43,7 +43,7 @@ class LogWrite:
         self.is_in_progress = False
         self._durations.observe(perf_counter() - self._began_exactly)
         took_seconds = self._clock() - self._began_at
-        if took_seconds > SLOW_DISK_SECONDS and took_seconds > SLOW_DISK_SECONDS + self._max_wait_seconds():
+        if took_seconds > SLOW_DISK_SECONDS and took_seconds > SLOW_DISK_SECONDS + self._size_allowance_seconds():
             log = _log.info if self._is_slowness_logged else _log.warning
             log("slow disk: log write took too long", seconds=round(took_seconds, 3))
 
@@ -56,7 +56,7 @@ class LogWrite:
         """Return `seconds` minus a size allowance if the current write is slow, otherwise 0. Warn once."""
         if self.seconds <= SLOW_DISK_SECONDS:
             return 0.0
-        took_seconds = self.seconds - self._max_wait_seconds()
+        took_seconds = self.seconds - self._size_allowance_seconds()
         if took_seconds <= SLOW_DISK_SECONDS:
             return 0.0
         if not self._is_slowness_logged:
@@ -64,5 +64,5 @@ class LogWrite:
             _log.warning("slow disk: log write has not finished", seconds=round(took_seconds, 3))
         return took_seconds
 
-    def _max_wait_seconds(self) -> float:
+    def _size_allowance_seconds(self) -> float:
         return sum(entry.size_bytes() for entry in self._entries) / SLOW_DISK_BYTES_PER_SECOND
