@@ -103,7 +103,7 @@ class ClientConnection(Connection):
             check_response(headers)
             if dict(headers)[b":status"].startswith(b"1"):
                 if is_end:
-                    raise StreamFault(ErrorCode.PROTOCOL_ERROR, "an interim response that ends the stream")
+                    raise StreamFault(ErrorCode.PROTOCOL_ERROR, "an interim response must not end the stream")
                 return  # The final response follows.
             stream.headers = headers
         elif is_end:

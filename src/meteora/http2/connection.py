@@ -308,7 +308,7 @@ class Connection(Sender):
         _ensure_stream(PRIORITY, stream_id != 0)
         stream = self.streams.get(stream_id)
         if stream is not None and len(payload) != 5:
-            self._refuse(stream, ErrorCode.FRAME_SIZE_ERROR, "a PRIORITY frame of the wrong length")
+            self._refuse(stream, ErrorCode.FRAME_SIZE_ERROR, "invalid PRIORITY frame length")
         else:
             _ensure_size(PRIORITY, len(payload) == 5)
 

@@ -64,10 +64,10 @@ class Endpoint(EndpointState[ServerConnection]):
         self._sweeper = loop.call_later(SWEEP_SECONDS, self._sweep, loop)
 
     def _accept(self, tls: IncomingTls | None, protocols: Protocols | None) -> asyncio.Protocol:
-        reason = f"more than {self.bounds.max_connections} at a time"
+        reason = f"more than {self.bounds.max_connections} concurrent connections"
         if not self._admit_connection(reason):
             self.refused_connections += 1
-            self.once_log.warning("connections are refused", "connections", reason=reason)
+            self.once_log.warning("rejecting connections", "connections", reason=reason)
             return _RejectedConnection()
         if tls is None:
             return ServerConnection(self, protocols)

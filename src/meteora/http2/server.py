@@ -367,7 +367,7 @@ class ServerConnection(Responder):
         endpoint.refused_requests += 1
         is_reserved = stream.known.route.is_reserved
         reason = f"more than {endpoint.max_requests[is_reserved]} requests at a time: try again later"
-        endpoint.once_log.warning("requests are refused", "requests", reason=reason)
+        endpoint.once_log.warning("rejecting requests", "requests", reason=reason)
         self.streams[stream.id] = stream
         endpoint.requests[is_reserved] += 1
         stream.evict(reason, ErrorCode.REFUSED_STREAM)
@@ -387,7 +387,9 @@ class ServerConnection(Responder):
         stream = self.streams.get(stream_id)
         if stream is None:
             if self._was_skipped(stream_id):
-                raise ConnectionFault(ErrorCode.PROTOCOL_ERROR, f"stream {stream_id} is lower than the last one")
+                raise ConnectionFault(
+                    ErrorCode.PROTOCOL_ERROR, f"new stream id {stream_id} is lower than an earlier stream id"
+                )
             if not self._may_get_frames(stream_id):
                 raise ConnectionFault(ErrorCode.STREAM_CLOSED, f"headers on stream {stream_id}, which is closed")
             return

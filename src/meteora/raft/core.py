@@ -278,7 +278,7 @@ class Raft:
 
     def become_leader(self) -> None:
         """Become leader, and append an empty entry so that entries from earlier terms can commit (paper 5.4.2)."""
-        ensure(isinstance(self.role, Candidate), "only a candidate becomes leader")
+        ensure(isinstance(self.role, Candidate), "only a candidate can become leader")
         self.leader_id = self.node_id
         self.reset_election_timer()
         leader = Leader(self)

@@ -86,7 +86,7 @@ class Log:
     def term(self, index: int) -> int:
         """Return the term at `index`. Raise `Compacted` below the log, `InvariantViolation` above it."""
         if index >= self._offset:
-            ensure(index <= self.last_index, "index {} is beyond the last, {}", index, self.last_index)
+            ensure(index <= self.last_index, "index {} is beyond the last entry, {}", index, self.last_index)
             return self._unstable[index - self._offset].term
         if self._snapshot is None:
             return self._reader.term(index)
@@ -266,7 +266,7 @@ class Log:
             return []
         entries = self._reader.entries(committed + 1, last_index + 1, _ALL_BYTES)
         if entries is None:
-            raise InvariantViolation(f"entry {committed + 1} is not committed yet, and not in memory")
+            raise InvariantViolation(f"uncommitted entry {committed + 1} is not in memory")
         return self._changes_in(entries)
 
     def _changes_in(self, entries: Sequence[Entry]) -> list[int]:
@@ -283,7 +283,7 @@ class Log:
             return ()
         entries = self.entries(self._applying + 1, min(self.settled, self.stable_index) + 1, max_bytes)
         if entries is None:
-            raise InvariantViolation(f"entry {self._applying + 1} is not applied yet, and not in memory")
+            raise InvariantViolation(f"unapplied entry {self._applying + 1} is not in memory")
         self._applying = entries[-1].index
         return entries
 

@@ -156,7 +156,7 @@ def enter_joint(configuration: Configuration, changes: Iterable[Change], *, auto
     Raise `InvalidConfChange` if it is already joint, or has no voters.
     """
     if configuration.is_joint:
-        raise InvalidConfChange("the cluster is in a joint configuration already")
+        raise InvalidConfChange("the cluster is already in a joint configuration")
     if not configuration.voters:
         raise InvalidConfChange("a joint configuration can't be entered without voters")
     return _with_changes(configuration._replace(outgoing=configuration.voters, auto_leave=auto_leave), changes)

@@ -44,7 +44,7 @@ class Inflights:
 
     def add(self, last_index: int, size_bytes: int) -> None:
         """Record a sent message."""
-        ensure(not self.is_full, "a message was sent beyond the window")
+        ensure(not self.is_full, "can't send a message: the in-flight window is full")
         self._window.append((last_index, size_bytes))
         self._bytes += size_bytes
 

@@ -120,7 +120,7 @@ class RawNode:
         if message.sender == self._raft.node_id:
             raise InvariantViolation(f"received a message from this node itself: {message_text(message)}")
         if message.term <= 0 and message.kind not in _WITHOUT_TERM:
-            raise InvariantViolation(f"a message without a term: {message_text(message)}")
+            raise InvariantViolation(f"received a message without a term: {message_text(message)}")
         self._raft.step(message)
 
     def propose(self, payloads: Iterable[bytes]) -> None:

@@ -159,7 +159,7 @@ class DataDirectory:
 
         `instance_id` must be random and nonzero.
         """
-        ensure(self._identity is None or not self._identity.cluster_id, f"{self._path} has an identity already")
+        ensure(self._identity is None or not self._identity.cluster_id, f"{self._path} already has an identity")
         ensure(instance_id != 0, "instance id 0")
         return self._store(Identity(node_id=node_id, instance_id=instance_id))
 
@@ -180,7 +180,10 @@ class DataDirectory:
     def set_cluster(self, cluster_id: int, *, founder: bool = False, node_id: int = 0) -> Identity:
         """Persist the node's cluster id, and the node id that the cluster assigned, if any."""
         identity = self._known_identity()
-        ensure(cluster_id != 0 and identity.cluster_id in (0, cluster_id), f"{self._path} has a cluster already")
+        ensure(
+            cluster_id != 0 and identity.cluster_id in (0, cluster_id),
+            f"{self._path} already has a cluster id, or the new id is 0",
+        )
         return self._store(
             replace(identity, cluster_id=cluster_id, founder=founder, node_id=node_id or identity.node_id)
         )

@@ -136,6 +136,6 @@ def _refuse_foreign(lock: DirectoryLock, identity: Identity | None, node_id: int
             )
     elif node_id not in (0, identity.node_id) and identity.cluster_id:
         raise DataDirectoryError(
-            f"data directory {path} belongs to node {identity.node_id}, and this is node {node_id}: start it with "
-            f"-i {identity.node_id}, or choose another directory with -d"
+            f"data directory {path} belongs to node {identity.node_id}, but this is node {node_id}: start it with -i "
+            f"{identity.node_id}, or choose another directory with -d"
         )

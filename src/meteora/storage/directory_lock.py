@@ -124,7 +124,7 @@ class DirectoryLock:
             holder = os.pread(self._file, 20, 0).decode("ascii", "replace").strip()
             raise DataDirectoryError(
                 f"data directory {self.name} is in use by another process{f' (pid {holder})' if holder else ''}: stop "
-                "that one, or choose another directory with -d"
+                "that process, or choose another directory with -d"
             ) from error
         except OSError as error:
             raise DataDirectoryError(

@@ -126,7 +126,7 @@ class Fsyncs:
         """Log each cause only once, because every new segment tries direct writes again."""
         if cause not in self._logged_causes:
             self._logged_causes.add(cause)
-            _log.info("the node writes its log through the cache", cause=cause, until="the next segment")
+            _log.info("the node writes its log through the page cache", cause=cause, until="the next segment")
 
     def _stop_listening(self) -> None:
         if self._aio is not None and self._loop is not None and not self._loop.is_closed():
@@ -165,7 +165,7 @@ def _declined(number: int) -> str:
 
 
 def _log_fallback(cause: str) -> None:
-    _log.info("a thread fsyncs the log, without AIO", cause=cause)
+    _log.info("a thread fsyncs the log without AIO", cause=cause)
 
 
 def _try_sync(aio: LinuxAio, path: Path) -> int | None:

@@ -101,8 +101,8 @@ def _decode(path: Path, content: bytes) -> Identity:
     version = fields.pop("format_version")
     if version > FORMAT_VERSION:
         raise DataDirectoryError(
-            f"data directory {path} has format {version}, and this release knows formats up to {FORMAT_VERSION}: start "
-            "it with the newer release that wrote it"
+            f"data directory {path} has format {version}, but this release supports formats up to {FORMAT_VERSION}: "
+            "start it with the newer release that wrote it"
         )
     ensure_supported(fields.get("level", 0), f"data directory {path}")
     return Identity(**{**fields, "peers": tuple(fields.get("peers", ()))})

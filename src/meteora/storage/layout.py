@@ -87,9 +87,9 @@ def is_half_moved(root: Path) -> bool:
         clashes = outer & inner
     if clashes:
         raise DataDirectoryError(
-            f"data directory {root} has two stores: one in {NESTED}, and one beside member/. To use the first, as "
-            f"after member/ was restored or a manual copy was interrupted, move {', '.join(sorted(outer))} out of the "
-            f"directory. To use the second instead, move {NESTED} out"
+            f"data directory {root} has two stores: one in {NESTED}, and one beside member/. To use the first, for "
+            f"example after member/ was restored or a manual copy was interrupted, move {', '.join(sorted(outer))} "
+            f"out of the directory. To use the second instead, move {NESTED} out"
         )
     return bool(outer) and "identity" not in inner
 

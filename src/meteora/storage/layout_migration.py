@@ -129,7 +129,7 @@ def _migrate(lock: DirectoryLock) -> None:
         if is_half_moved(root):
             raise two_stores_error(root)
         # Startup either rejects the two stores, or resumes an in-place migration begun by an earlier release.
-        _warn_of_flat_store("member/ contains etcd data", "restart the node once it serves")
+        _warn_of_flat_store("member/ contains etcd data", "restart the node after it starts serving")
         return
     if is_half_moved(root) and not etcd_files.can_rename(root, root / NESTED):
         rest = ", ".join(each.name for each in member_files(root))
@@ -188,7 +188,7 @@ def _remedy(name: Path, error: OSError, script: str) -> str:
     if error.errno == errno.EXDEV:
         return f"run `cd {shlex.quote(str(name.absolute()))} && {script}` as the node's user"
     if error.errno == errno.EBUSY:
-        return "replace that mount by a plain directory with a copy of its contents"
+        return "replace that mount with a plain directory holding a copy of its contents"
     return "make that link absolute" if error.errno == errno.ELOOP else "fix that error"
 
 

@@ -315,7 +315,7 @@ class RaftLog:
         )
         if entries:
             first = entries[0].index
-            ensure(first <= last_index + 1, "a gap: entry {} after {}", first, last_index)
+            ensure(first <= last_index + 1, "log gap: entry {} after {}", first, last_index)
             committed = max(old.commit, self._cache.released_index)
             ensure(first > committed, "entry {} can't be replaced: {} is committed", first, committed)
             self._ensure_contiguous(entries, self._terms.term(first - 1), state.term)
@@ -336,7 +336,7 @@ class RaftLog:
 
     def _ensure_contiguous(self, entries: Sequence[Entry], term: int, newest_term: int) -> None:
         for index, entry in enumerate(entries, entries[0].index):
-            ensure(entry.index == index, "entry {} where {} should be", entry.index, index)
+            ensure(entry.index == index, "got entry {}, expected {}", entry.index, index)
             is_of_term = term <= entry.term <= newest_term
             ensure(is_of_term, "entry {}@{} must have a term between {} and {}", index, entry.term, term, newest_term)
             term = entry.term
@@ -376,9 +376,7 @@ class RaftLog:
         except CorruptEntry as error:
             raise self._corrupt(f"entry {index}: {error}") from error
         if entry.index != index or entry.term != self._terms.term(index):
-            raise self._corrupt(
-                f"entry {entry.index}@{entry.term} is where {index}@{self._terms.term(index)} should be"
-            )
+            raise self._corrupt(f"found entry {entry.index}@{entry.term}, expected {index}@{self._terms.term(index)}")
         return entry
 
     def _corrupt(self, what: str) -> Corruption:
@@ -404,7 +402,7 @@ class RaftLog:
         first_index = max(places.first_index, base.index + 1)
         if places.last_index + 1 - first_index != last_index - base.index:
             raise self._corrupt(
-                f"the log has the entries {first_index} to {places.last_index}, and should have {base.index + 1} to "
+                f"the log has entries {first_index} to {places.last_index}, but should have {base.index + 1} to "
                 f"{last_index}"
             )
         try:

@@ -25,7 +25,7 @@ def check_raft_log(path: Path, on_problem: ReportProblem) -> FoundLog:
     if has_segments(path):
         _Check(path, on_problem, found).run()
     else:
-        on_problem(f"{path}: the raft log is gone")
+        on_problem(f"{path}: the raft log is missing")
     return found
 
 
@@ -106,14 +106,15 @@ class _Check:
         if len(terms) < last_index - base.index:
             missing = next(index for index in range(base.index + 1, last_index + 1) if index not in terms)
             self._report_problem(
-                f"entry {missing} is missing: the log has {len(terms)} from {base.index + 1} to {last_index}"
+                f"entry {missing} is missing: the log has only {len(terms)} entries from {base.index + 1} to "
+                f"{last_index}"
             )
         if hard_state.commit > last_index:
             self._report_problem(f"entry {hard_state.commit} was committed, but the log ends at {last_index}")
         term = base.term
         for index in sorted(terms):
             if terms[index] < term:
-                self._report_problem(f"entry {index}: its term is {terms[index]}, after {term}")
+                self._report_problem(f"entry {index}: the term decreases from {term} to {terms[index]}")
             term = terms[index]
         if term > hard_state.term:
             self._report_problem(f"the log ends in term {term}, but the current term is {hard_state.term}")

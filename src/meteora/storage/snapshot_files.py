@@ -99,8 +99,8 @@ def decode_manifest(encoded: bytes) -> Manifest:
             raise ValueError("its checksum does not match")
         if fields["format_version"] != FORMAT_VERSION:
             raise SnapshotDamaged(
-                f"the snapshot has format {fields['format_version']}, and this release knows {FORMAT_VERSION}: update "
-                "this node"
+                f"the snapshot has format {fields['format_version']}, but this release supports format "
+                f"{FORMAT_VERSION}: upgrade this node"
             )
         return Manifest(
             index=_natural(fields["index"]),
@@ -109,7 +109,7 @@ def decode_manifest(encoded: bytes) -> Manifest:
             tables=_decode_tables(fields["tables"]),
         )
     except (ValueError, TypeError, KeyError, AttributeError, RecursionError, binascii.Error) as error:
-        raise SnapshotDamaged(f"the manifest of a snapshot can't be read: {error!r}") from error
+        raise SnapshotDamaged(f"the snapshot manifest can't be read: {error!r}") from error
 
 
 def _decode_tables(tables: list[tuple[int, str]]) -> tuple[Table, ...]:

@@ -159,7 +159,7 @@ class SnapshotReceiver:
 
     def take(self) -> Manifest:
         """Return the completed snapshot's manifest, and transfer ownership of its files to the caller."""
-        ensure(self.is_complete, "a snapshot that is not complete was taken")
+        ensure(self.is_complete, "can't take an incomplete snapshot")
         manifest, self._manifest, self._verified = self._manifest, None, None
         assert manifest is not None
         return manifest

@@ -143,7 +143,9 @@ class _IncomingKeeper:
             if self._lookup.result():
                 return True
         names = ", ".join((*hosts.dns_names, *hosts.addresses))
-        raise TlsFailure(Refusal.NAME_NOT_ALLOWED, f"this certificate comes from {address}, but is for {names}")
+        raise TlsFailure(
+            Refusal.NAME_NOT_ALLOWED, f"this certificate was presented by {address}, but is only valid for {names}"
+        )
 
     def failed(self, layer: TlsLayer, failure: TlsFailure) -> None:
         self._tls.refused(layer.host, failure)

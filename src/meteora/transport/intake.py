@@ -143,7 +143,7 @@ class Intake:
     def _reassemble(self, part: peer_pb2.EntryPart) -> None:
         size_bytes = len(part.data)
         if self._entries.size_bytes + size_bytes > MAX_PARTS_BYTES:
-            raise MalformedBatch(f"a message with more than {MAX_PARTS_BYTES} bytes")
+            raise MalformedBatch(f"a message exceeds {MAX_PARTS_BYTES} bytes")
         if sum(each.size_bytes for each in self._reception.incomplete) + size_bytes > MAX_INCOMPLETE_BYTES:
             raise MalformedBatch(f"more than {MAX_INCOMPLETE_BYTES} bytes of incomplete messages")
         self._entries.feed(part)
@@ -153,4 +153,4 @@ def _parsed(encoded: bytes) -> peer_pb2.Batch:
     try:
         return peer_pb2.Batch.FromString(encoded)
     except DecodeError as error:
-        raise MalformedBatch(f"a batch that is neither packed nor protobuf: {error}") from error
+        raise MalformedBatch(f"the batch is neither packed nor valid protobuf: {error}") from error

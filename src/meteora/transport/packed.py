@@ -123,7 +123,7 @@ def unpack_batch(batch: bytes, sender: int, receiver: int, long_entries: Incomin
 
 def unknown_kind(number: int) -> MalformedBatch:
     """Return the error for a message of a kind that no batch carries."""
-    return MalformedBatch(f"a message of kind {number}, which is not in version {PROTOCOL_VERSION}")
+    return MalformedBatch(f"message kind {number} is not valid in protocol version {PROTOCOL_VERSION}")
 
 
 def _end_within(batch: bytes, start: int, size_bytes: int) -> int:

@@ -58,7 +58,7 @@ async def send_over(call: SnapshotCall, identity: Identity, peer: int, snapshot:
         await call.write(peer_pb2.SnapshotPart(offer=_offer(identity, peer, snapshot)))
         await _Sending(call, peer, snapshot).run()
     except TimeoutError:
-        raise SnapshotNotSent(f"node {peer} gave no answer for {ANSWER_TIMEOUT_SECONDS:g} s") from None
+        raise SnapshotNotSent(f"no answer from node {peer} within {ANSWER_TIMEOUT_SECONDS:g} s") from None
     except (grpc.aio.AioRpcError, asyncio.InvalidStateError) as error:
         # The call's status is more informative than the exception.
         raise SnapshotNotSent(f"node {peer} ended the transfer: {await call.details() or await call.code()}") from error
@@ -130,7 +130,7 @@ class _Sending:
             wanted = await self._call.read()
         if not isinstance(wanted, peer_pb2.SnapshotWanted):
             raise SnapshotNotSent(
-                f"node {self._peer} ended the transfer: {await self._call.details() or 'without a reason'}"
+                f"node {self._peer} ended the transfer: {await self._call.details() or 'no reason given'}"
             )
         if wanted.refusal:
             kind = SnapshotUnusable if wanted.is_damaged else SnapshotNotSent

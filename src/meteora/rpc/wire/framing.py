@@ -194,4 +194,4 @@ def gunzip(compressed: bytes, max_message_bytes: int) -> bytes:
 
 
 def _truncated() -> CallFailed:
-    return CallFailed(StatusCode.INTERNAL, "the request ended before its message was complete")
+    return CallFailed(StatusCode.INTERNAL, "the stream ended before its message was complete")

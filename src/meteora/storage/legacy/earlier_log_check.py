@@ -84,9 +84,9 @@ class _Check:
         self._newest = (index, newest_term)
         entry = decode_entry(record)
         if entry.index != index:
-            raise MalformedRecord(f"entry {entry.index}@{entry.term} is in its place")
+            raise MalformedRecord(f"found entry {entry.index}@{entry.term} instead")
         if entry.term < newest_term:
-            raise MalformedRecord(f"its term is {entry.term}, after {newest_term}")
+            raise MalformedRecord(f"the term decreases from {newest_term} to {entry.term}")
         self._newest = (index, entry.term)
         found.terms[index] = entry.term
 

@@ -212,7 +212,10 @@ def _entries(path: Path, database: Rocks, state: LogState) -> Iterator[Entry]:
         except CorruptEntry as error:
             raise _corrupt(path, f"entry {index}: {error}") from error
         if entry.index != index or not term <= entry.term <= state.hard_state.term:
-            raise _corrupt(path, f"entry {entry.index}@{entry.term} is where {index} should be, after term {term}")
+            raise _corrupt(
+                path,
+                f"found entry {entry.index}@{entry.term}, expected index {index} and a valid term of at least {term}",
+            )
         term = entry.term
         yield entry
     if index != state.last_index:

@@ -103,7 +103,7 @@ def decode_state_directory(record: bytes | None) -> str | None:
         return None
     name = _unsealed(STATE_DIRECTORY_KEY, record, len(record) - _CHECKSUM.size)[1:]
     if not name.isascii():
-        raise MalformedRecord(f"the record under {STATE_DIRECTORY_KEY!r} names a directory {name!r}")
+        raise MalformedRecord(f"the record under {STATE_DIRECTORY_KEY!r} has a non-ASCII directory name: {name!r}")
     return name.decode("ascii")
 
 
