@@ -104,7 +104,7 @@ class Endpoint(EndpointState[ServerConnection]):
             connection.drain()
 
     async def drained(self) -> None:
-        """Wait until every client has acknowledged the GOAWAY from `drain` or timed out."""
+        """Wait until every HTTP/2 client has acknowledged the GOAWAY from `drain`, disconnected or timed out."""
         heard = [connection.heard for connection in self.connections if connection.heard is not None]
         if heard:
             await asyncio.wait(heard)

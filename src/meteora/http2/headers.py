@@ -15,7 +15,7 @@ Header = tuple[bytes, bytes]
 Headers = list[Header]
 
 MAX_HEADERS_BYTES: Final = 64 * 1024
-"""Maximum uncompressed size of a header list, including 32 bytes per field. Most servers use this limit."""
+"""Maximum uncompressed size of a header list in bytes, including 32 bytes per field."""
 
 _OVERHEAD_BYTES: Final = 32
 """Bytes of overhead per field, in addition to its name and value (RFC 7541, section 4.1)."""

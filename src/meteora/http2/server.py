@@ -41,7 +41,7 @@ WHOLE_BYTES: Final = 256 << 10
 """Body size in bytes above which a request is dispatched before it is complete."""
 
 _MAX_REMEMBERED_RESETS: Final = MAX_RESETS
-"""Number of locally reset streams to remember. Older streams no longer have frames in flight."""
+"""Number of locally reset streams to remember. Older streams are assumed to have no frames in flight."""
 
 _MAX_SKIPPED: Final = 64
 """Number of gaps in a client's stream ids to remember. Clients normally leave no gaps."""

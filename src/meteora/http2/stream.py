@@ -23,7 +23,7 @@ SHORT_BYTES: Final = 4 << 10
 
 
 def add_piece(pieces: "deque[bytes | bytearray]", data: bytes) -> None:
-    """Append received data, coalescing small chunks without copying large ones."""
+    """Append received data, merging it into the previous chunk if that chunk is small."""
     if not pieces or len(pieces[-1]) >= SHORT_BYTES:
         pieces.append(data)
         return

@@ -116,7 +116,7 @@ class Raft:
         """The index and term of the missing committed entry that last made this node step down."""
         self.election_elapsed_ticks = 0
         """Ticks since the election timer was last reset. On a leader, ticks since the last quorum check."""
-        # This node may have had a message from a leader just before it restarted.
+        # This node may have received a leader's message just before it restarted.
         self.silence_ticks = 0 if hard_state.term else settings.election_ticks
         """Ticks since the last message from any leader. Term and role changes don't reset it."""
         self.election_timeout_ticks = 0

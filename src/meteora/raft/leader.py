@@ -267,7 +267,7 @@ class Leader:
 
     def reduce_uncommitted(self, entries: Sequence[Entry]) -> None:
         """Subtract entries that are about to be applied from the count of uncommitted bytes."""
-        # Entries of earlier terms were never counted, so the sum may be too low.
+        # Entries from earlier terms were never counted, so the difference may be negative.
         self._uncommitted_bytes = max(0, self._uncommitted_bytes - sum(len(entry.data) for entry in entries))
 
     # Reads

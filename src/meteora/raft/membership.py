@@ -1,7 +1,7 @@
-"""The members of the cluster, and their changes: functions from one configuration to the next.
+"""Cluster membership: configurations, and the functions that apply changes to them.
 
 A configuration takes effect when its entry is applied, not when it is appended. A leader proposes a change only after
-the change before it is applied (as in etcd). A simple change adds or removes one voter, because then any majority of
+the previous change is applied (as in etcd). A simple change adds or removes at most one voter, so any majority of
 the old configuration overlaps any majority of the new one. Larger changes use a joint configuration (thesis 4.1, 4.3).
 
 Invariants of each `Configuration` that these functions return:

@@ -1,11 +1,11 @@
 """The leader's view of one peer's log, and the limits for sending to it.
 
 The leader *probes* a peer with one message at a time until it knows where the logs match. Then it *replicates*: it
-sends ahead of the acknowledgements, up to a window of messages and bytes in flight (thesis 10.2.1). A peer that needs
-compacted entries gets a *snapshot*, and no appends until its log reaches the leader's.
+pipelines appends, up to a window of messages and bytes in flight (thesis 10.2.1). A peer that needs compacted entries
+gets a *snapshot*, and no appends until the transfer ends or the peer no longer needs those entries.
 
-Invariants: match < next; match only grows while the leader leads; no more messages are in flight than the window
-allows.
+Invariants: match < next; match never decreases within a term; no more appends with entries are pipelined than the
+window allows.
 """
 
 from collections import deque

@@ -6,9 +6,9 @@ work. The only rules:
 - Fsync the data of `Ready.persist` before sending its messages and calling `persisted`.
 - Apply `Ready.committed` in order before calling `applied`, and a membership change in it through `apply_conf_change`.
 - A `Persist` with a snapshot replaces the entries that were handed out but not applied: drop them at once.
-- Compact the log on disk only up to an index that was passed to `applied`, at any time.
+- The log on disk may be compacted at any time, but only up to an index that was passed to `applied`.
 
-Ticks, messages and proposals may come at any time, also during a write; only the next `Persist` waits for it.
+Ticks, messages and proposals may arrive at any time, even during a write. Only the next `Persist` has to wait.
 """
 
 from collections.abc import Callable, Iterable, Sequence

@@ -40,7 +40,7 @@ class Replication:
         return [peer for peer in sorted(self.progress) if peer != me]
 
     def broadcast_append(self) -> None:
-        """Send each peer its next entries, as far as its window allows."""
+        """Send each peer at most one append, with its next entries or just the commit index."""
         for peer in self.peers():
             self.send_append(peer)
 

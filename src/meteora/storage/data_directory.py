@@ -6,8 +6,8 @@
                                 or lists the unconfirmed members of its state: one line "witness INSTANCE_ID" each,
                                 with the id in 16 hex digits
 
-A crash may lose `promises` and `identity-in-state`. Every other file is written by an atomic, fsynced rename, and the
-directory can be opened after a crash between any two changes:
+A crash may lose `promises` and `identity-in-state`. `identity` and `catching-up` are written by an atomic, fsynced
+rename, and the directory can be opened after a crash between any two changes:
 
 - `identity` is created first and removed last. Without it, raft/ and kv/ are not treated as this node's data.
 - A removed-* or damaged-* directory without `identity` is incomplete. The next attempt to set state aside reuses it.
@@ -73,8 +73,8 @@ class DataDirectory:
         """Lock the directory `path` for node `node_id` (0 for any node), creating it if necessary.
 
         The directory may belong to a different node id if that node never joined a cluster. With `is_etcds`, the store
-        is nested, and the directory may also contain etcd's data and installer files.
-        Raises `DataDirectoryError` if it is in use, is not writable, or holds foreign data.
+        is nested where possible, and the directory may also contain etcd's data and installer files. Raises
+        `DataDirectoryError` if it is in use, is not writable, or holds foreign data.
         """
         if is_etcds:
             nest_store(path)
@@ -315,7 +315,7 @@ class DataDirectory:
         return self.name / self.lock.layout / aside.name
 
     def close(self) -> None:
-        """Release the lock. If the directory still belongs to etcd, first remove this node's files."""
+        """Release the lock. If the directory has etcd data and no identity, first remove this node's files."""
         with suppress(OSError):
             if self._identity is None and not self.lock.is_lost() and etcd_files.has_etcd_data(self.root):
                 shutil.rmtree(self._path / AUTO_TLS, ignore_errors=True)

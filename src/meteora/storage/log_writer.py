@@ -20,7 +20,9 @@ from meteora.storage.segments import Segments
 from meteora.storage.watermark import Watermark
 
 BATCH_BYTES: Final = 1024 * 1024
-"""Target bytes per write; the entry that reaches it is the last. The event loop issues smaller appends itself."""
+"""Target bytes per write: a write ends with the entry that reaches this size. Only smaller appends can be issued
+directly from the event loop.
+"""
 
 
 _new: Final = tuple.__new__

@@ -4,7 +4,8 @@ Every change is written, then fsynced, and only then applied in memory. The Raft
 (`meteora.raft.log_reader`), so it sees only durable data.
 
 - A batch of entries costs one fsync per segment that it spans.
-- All reads are verified: frames and entries by checksum and position, and the end of the log by the watermark.
+- Every entry read from disk is verified by checksum and position. Opening also verifies the frame checksums, and checks
+  the end of the log against the watermark.
 - A failed write or fsync is never retried, because the retry may falsely report success. Every later disk operation
   raises the same error.
 

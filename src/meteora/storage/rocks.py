@@ -681,8 +681,8 @@ class Rocks:
     def write_delay_seconds(self, size_bytes: int) -> float:
         """Return how long RocksDB would throttle a write of this size because flushes or compactions lag.
 
-        The result is usually 0, and infinite while writes are stopped. An earlier `write` holds the GIL for the rest of
-        the delay.
+        The result is usually 0, and infinite while writes are stopped. Calling `write` before the delay has elapsed
+        blocks with the GIL held.
         """
         database = self._database
         if database.property_int_value("rocksdb.is-write-stopped"):

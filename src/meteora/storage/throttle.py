@@ -97,7 +97,7 @@ class Throttle:
 
 
 class Unthrottled(Throttle):
-    """A throttle without time slicing, for use where no event loop is running."""
+    """A throttle without time slicing or cancellation, for work that need not yield to an event loop."""
 
     def step(self) -> None:
         """Do nothing."""

@@ -6,8 +6,9 @@ Consensus-Based Storage", FAST 2018). The log alone can't distinguish the two ca
 separate file holds the number of the latest fsynced write. A log that ends below it has lost acknowledged data.
 
 Rule: the watermark is written only after the fsync that it records, so it is never too high and causes no false alarms.
-It isn't fsynced itself, which would double the cost of every commit. After a kill it is exact. After a power loss it
-can lag by the kernel's writeback delay (about 30 seconds), and corruption of newer writes looks like a torn tail.
+It isn't fsynced itself, which would double the cost of every commit. After a process kill it covers every acknowledged
+write. After a power loss it can lag by the kernel's writeback delay (about 30 seconds), and corruption of newer writes
+looks like a torn tail.
 """
 
 import os

@@ -15,7 +15,7 @@ from meteora.tls.counters import Refusal
 from meteora.tls.layer import TlsLayer
 
 MAX_HANDSHAKES: Final = 512
-"""Maximum concurrent handshakes. A busy host can finish its side of this many before they count as stalled.
+"""Maximum concurrent handshakes. It is low enough for a busy client host to finish them all within `STALLED_SECONDS`.
 
 A client can make each handshake use 200 KiB.
 """

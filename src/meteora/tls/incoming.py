@@ -51,7 +51,7 @@ class IncomingTls:
         return len(self._in_progress)
 
     def new_layer(self, inside: Inside, encode_rejection: EncodeRejection) -> TlsLayer:
-        """Create the TLS layer for an accepted connection. `encode_rejection` encodes the message for a rejection."""
+        """Create the TLS layer for an accepted connection."""
         return TlsLayer(self.certificates.current.server, _IncomingKeeper(self, inside, encode_rejection))
 
     def stop(self) -> None:

@@ -1,8 +1,8 @@
 """Certificate verification for outgoing peer connections.
 
-The peer's certificate must be signed by the CA. If allowed names are configured, the certificate must contain one of
-them, and the peer's address is ignored because addresses change. Otherwise, the certificate must match the dialled name
-or address. `checks_host` requires both, as etcd does.
+If a CA is configured, it must have signed the peer's certificate, and the certificate must match the dialled name or
+address. Allowed names replace that address check, because addresses change: the certificate must then contain one of
+those names. `checks_host` requires both, as etcd does.
 """
 
 import asyncio

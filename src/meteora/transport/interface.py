@@ -15,9 +15,7 @@ class Identity(NamedTuple):
     cluster_id: int
     node_id: int
     instance_id: int
-    """A random number generated once per data directory. It distinguishes a removed node from a later node with the
-    same id.
-    """
+    """A persistent random number that distinguishes a removed node from a later node with the same id."""
     raft_address: str
     """The host:port that this node advertises to its peers."""
     release: Release = FIRST_RELEASE

@@ -39,8 +39,8 @@ from meteora.transport.outbox import Outbox
 
 FIRST_PAUSE_SECONDS = 0.05
 MAX_PAUSE_SECONDS = 1.0
-"""Maximum backoff between connection attempts, in seconds. The backoff doubles from `FIRST_PAUSE_SECONDS`. A restarted
-peer is detected within this time.
+"""Maximum backoff between connection attempts, in seconds. The backoff doubles from `FIRST_PAUSE_SECONDS`. The cap is
+low so that the link reconnects quickly to a restarted peer.
 """
 
 CLOSED_PORT_PAUSE_SECONDS = 0.1
@@ -55,7 +55,9 @@ UNREACHABLE_LOG_SECONDS = 3.0
 """Seconds before an unreachable peer is logged, so that normal startup and shutdown cause no warnings."""
 
 SLOWEST_BYTES_PER_SECOND = 64 << 10
-"""Throughput below which a bulk stream may be treated as broken. Two of a leader's streams share the slowest link."""
+"""Throughput below which a bulk stream may be treated as broken. It allows for a leader's bulk streams to two followers
+sharing one slow link.
+"""
 
 _EXCHANGE = "/meteora.peer.PeerService/Exchange"
 

@@ -46,7 +46,7 @@ class Outbox:
         self._is_pausing = self._is_flush_due = self._is_loss_reported = False
         self.sent_bytes = 0
         self.failures = 0
-        """Number of dropped messages."""
+        """Number of messages that `send` has dropped. Queued messages discarded by `pause` are not counted."""
 
     @property
     def queued_bytes(self) -> int:

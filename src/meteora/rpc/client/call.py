@@ -61,9 +61,8 @@ _STATUS_BY_RESET_CODE: Final[dict[int, StatusCode]] = {
 class ClientCall:
     """A unary or streaming call whose messages are bytes.
 
-    The caller either awaits `read`, or registers a callback with `set_listener` and polls `take`. The caller
-    must always finish
-    with `cancel`.
+    The caller either awaits `read`, or registers a callback with `set_listener` and polls `take`. To abandon a call,
+    the caller must call `cancel` or close the connection.
     """
 
     __slots__ = ("_reader", "_rejection", "connection", "stream")

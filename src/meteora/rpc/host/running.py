@@ -87,7 +87,7 @@ class Running:
             fast_call.interrupt(stopping())
 
     def _awaited(self) -> list[asyncio.Future[Any]]:
-        """Return the futures that the calls on the fast path wait for."""
+        """Return the futures awaited by the calls that run without a task."""
         return [call.awaited for call in self.fast_calls if call.awaited is not None]
 
     async def wait_for_end(self) -> None:

@@ -1,4 +1,4 @@
-"""gRPC on Meteora's own HTTP/2, within the event loop. No call wakes a thread."""
+"""The gRPC server, which runs on the event loop. A thread converts large messages for plain HTTP calls."""
 
 import asyncio
 import socket
