@@ -12,7 +12,7 @@ from meteora.testing.simulation import Simulation, Story
     [
         ("copy directory", "copy refused"),
         ("roll back", "old copy stopped"),
-        ("roll back", "damaged state set aside"),
+        ("roll back", "corrupt state set aside"),
         ("wipe", "replaced"),
     ],
 )

@@ -46,4 +46,4 @@ def test_no_header_is_ahead_of_its_events(seed: int) -> None:
 
 def test_header_that_is_ahead_is_found() -> None:
     with KEYSPACE_MUTANTS["names the latest revision while a watch catches up"]():
-        assert any("is still to come" in run(seed).summary for seed in SEEDS)
+        assert any("was reported too early" in run(seed).summary for seed in SEEDS)

@@ -88,7 +88,7 @@ def test_limit_refuses_a_name_but_no_address(dns):
         for number in range(MAX_LOOKUPS):
             await give_up_on(f"slow-{number}.test")
         assert await addresses_of("127.0.0.1", 1)
-        with pytest.raises(OSError, match="wait for DNS"):
+        with pytest.raises(OSError, match="DNS lookups are pending"):
             await addresses_of("peer.test", 1)
 
     asyncio.run(story())

@@ -97,14 +97,16 @@ def test_files_that_were_swapped_are_named(pair: Pair) -> None:
 def test_binary_certificate_is_named_with_its_conversion(pair: Pair) -> None:
     certificate = x509.load_pem_x509_certificate(pair.cert.read_bytes())
     pair.cert.write_bytes(certificate.public_bytes(Encoding.DER))
-    assert rejection(*pair).startswith(f"--cert {pair.cert} is in DER, not in PEM: convert it by `openssl x509 -inform")
+    assert rejection(*pair).startswith(
+        f"--cert {pair.cert} is in DER, not in PEM: convert it with `openssl x509 -inform"
+    )
 
 
 def test_binary_key_is_named_with_its_conversion(pair: Pair) -> None:
     key = load_pem_private_key(pair.key.read_bytes(), None)
     for form in (PrivateFormat.PKCS8, PrivateFormat.TraditionalOpenSSL):
         pair.key.write_bytes(key.private_bytes(Encoding.DER, form, NoEncryption()))
-        assert "is in DER, not in PEM: convert it by `openssl pkey -inform" in rejection(*pair)
+        assert "is in DER, not in PEM: convert it with `openssl pkey -inform" in rejection(*pair)
 
 
 def test_pkcs12_is_named_with_its_conversion(pair: Pair) -> None:
@@ -114,16 +116,16 @@ def test_pkcs12_is_named_with_its_conversion(pair: Pair) -> None:
     pair.cert.write_bytes(
         pkcs12.serialize_key_and_certificates(b"node", key, certificate, None, BestAvailableEncryption(b"secret"))
     )
-    assert "is in PKCS#12, not in PEM: convert it by `openssl pkcs12" in rejection(*pair)
+    assert "is in PKCS#12, not in PEM: convert it with `openssl pkcs12" in rejection(*pair)
 
 
 @pytest.mark.parametrize(
     ("content", "problem"),
     [
         (b"", "is empty"),
-        (b"nonsense", "holds no certificate and no key in PEM"),
+        (b"nonsense", "contains no readable PEM certificate or key"),
         ("-----BEGIN CERTIFICATE-----\n".encode("utf-16-le"), "is in UTF-16 without a byte order mark"),
-        (b"-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n", "holds no certificate in PEM that can be"),
+        (b"-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n", "contains no readable PEM certificate"),
     ],
 )
 def test_file_without_a_certificate_is_named(pair: Pair, content: bytes, problem: str) -> None:
@@ -134,7 +136,7 @@ def test_file_without_a_certificate_is_named(pair: Pair, content: bytes, problem
 def test_key_in_the_form_of_openssh_is_named(pair: Pair) -> None:
     key = ed25519.Ed25519PrivateKey.generate()
     pair.key.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()))
-    assert "is in the form of OpenSSH" in rejection(*pair)
+    assert "is in OpenSSH format" in rejection(*pair)
 
 
 def test_endless_file_is_rejected() -> None:
@@ -172,7 +174,7 @@ def test_key_that_grpc_rejects_is_named(
 ) -> None:
     (certificate,) = certificates_in(read_pem(authority.issue_for(key).cert))
     reason = why_not_for_grpc(certificate)
-    assert reason == (kind and f"its key is {kind}, and gRPC takes only RSA, or ECDSA on P-256 or P-384")
+    assert reason == (kind and f"its key is {kind}, and gRPC accepts only RSA, or ECDSA on P-256 or P-384")
 
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")

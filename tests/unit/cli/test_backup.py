@@ -71,13 +71,13 @@ def test_restore_warns_of_a_clock_before_the_backup(
 ) -> None:
     yesterday = time.time() - 86_400
     monkeypatch.setattr(time, "time", lambda: yesterday)
-    assert "clock is earlier than the date of the data" in run("restore", str(file), "-d", str(tmp_path / "new")).err
+    assert "clock is behind the timestamp of the data" in run("restore", str(file), "-d", str(tmp_path / "new")).err
 
 
 def test_restore_of_a_directory_names_from_archive(run: Run, tmp_path: Path) -> None:
     status, _, err = run("restore", str(tmp_path), "--at", "1h ago", "-d", str(tmp_path / "new"))
     assert status == 2
-    assert f"{tmp_path} is a directory: name a backup's file, or an archive by --from-archive" in err
+    assert f"{tmp_path} is a directory: specify a backup file, or use --from-archive for an archive" in err
 
 
 def test_restored_node_is_started_at_the_address_that_was_given(run: Run, file: Path, tmp_path: Path) -> None:

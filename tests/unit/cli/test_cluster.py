@@ -99,7 +99,7 @@ def test_a_leader_that_only_others_can_reach_is_named(run: Run, node: Remote) ->
     with dead_endpoint() as dead:
         node.knows({1: node.endpoint, 2: dead}, 2)
         out = run("status", "-a", node.endpoint).out.decode()
-    assert out.splitlines()[-1] == "Node 2 leads, according to the others."
+    assert out.splitlines()[-1] == "Node 2 is the leader, according to its peers."
 
 
 def test_status_without_a_leader_is_shown_and_is_unavailable(run: Run, node: Remote) -> None:

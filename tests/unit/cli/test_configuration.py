@@ -32,13 +32,13 @@ def shown(run: Run, *arguments: str) -> dict[str, Any]:
 
 
 def test_a_good_file_is_fine(run: Run, file: Path) -> None:
-    assert run("config", "check", "--config", str(file)) == (0, f"{file} is fine.\n".encode(), "")
+    assert run("config", "check", "--config", str(file)) == (0, f"{file} is valid.\n".encode(), "")
 
 
 def test_a_good_environment_is_fine(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("METEORA_ID", "3")
     monkeypatch.setenv("METEORA_ENDPOINTS", "localhost:5000")
-    assert run("config", "check") == (0, b"The configuration is fine.\n", "")
+    assert run("config", "check") == (0, b"The configuration is valid.\n", "")
 
 
 def test_a_check_finds_all_problems(run: Run, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -206,7 +206,7 @@ def test_no_variable_that_a_command_reads_is_warned_of(run: Run, monkeypatch: py
     assert "METEORA_CACERT" in read_by_clients
     for name in (*read_by_clients, "METEORA_PASSWORD"):
         monkeypatch.setenv(name, "x")
-    assert run("config", "check") == (0, b"The configuration is fine.\n", "")
+    assert run("config", "check") == (0, b"The configuration is valid.\n", "")
 
 
 FILES = {"cert_file": Path("/certificates/node.crt"), "key_file": Path("/certificates/node.key")}

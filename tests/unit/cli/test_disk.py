@@ -51,10 +51,10 @@ def test_what_will_be_done_and_what_may_be_lost_is_said(run: Run, root: Path) ->
     _, out, _ = recover(run, root, "--force-new-cluster", "--yes")
     said = out.splitlines()
     assert said[0] == f"Node 1 in {root}, a member of cluster 00000000000000ab, becomes a new cluster."
-    assert said[1].startswith("- Its log ends at entry 3, of term 1. Entries that only others have are lost")
+    assert said[1].startswith("- Its log ends at entry 3, of term 1. Entries that only other members have are lost")
     assert said[2].startswith("- Its log after entry 2 is not known to be committed.")
     assert said[3].startswith("- Node 2 at h:7002 is removed")
-    assert "there will be two clusters" in said[4]
+    assert "clients may use both (split brain)" in said[4]
 
 
 @pytest.mark.parametrize("option", ["--help", "--force-new-cluster"])
@@ -68,7 +68,7 @@ def test_that_the_node_has_gone_its_own_way_is_said_and_is_over_then(run: Run, r
     directory.mark_diverged("its state differs")
     directory.close()
     _, out, _ = recover(run, root, "--force-new-cluster", "--yes")
-    assert "- Its state differs from the other members', and stays as it is: its state differs" in out.splitlines()
+    assert "- Its state differs from the other members' and will not be repaired: its state differs" in out.splitlines()
     identity = read_identity(root)
     assert identity is not None
     assert not identity.diverged
@@ -81,7 +81,7 @@ def test_that_the_node_has_gone_its_own_way_is_still_said_when_it_is_gone_on_wit
     directory.close()
     _, out, _ = recover(run, root, "--force-new-cluster", "--yes")
     assert out.splitlines()[0].startswith("An earlier run was interrupted")
-    assert out.splitlines()[1].endswith("stays as it is: its state differs")
+    assert out.splitlines()[1].endswith("will not be repaired: its state differs")
     identity = read_identity(root)
     assert identity is not None
     assert not identity.diverged
@@ -90,7 +90,7 @@ def test_that_the_node_has_gone_its_own_way_is_still_said_when_it_is_gone_on_wit
 def test_with_yes_nobody_is_asked(run: Run, root: Path) -> None:
     status, out, err = recover(run, root, "--force-new-cluster", "--yes")
     assert (status, err, cluster_id(root) != 0xAB) == (0, "", True)
-    assert out.splitlines()[-1].startswith(f"Node 1 is cluster {cluster_id(root):016x} by itself")
+    assert out.splitlines()[-1].startswith(f"Node 1 now forms the single-node cluster {cluster_id(root):016x}")
 
 
 def test_who_agrees_gets_it(run: Run, root: Path) -> None:
@@ -158,7 +158,7 @@ def test_downgrade_of_a_level_that_the_release_does_not_know_is_refused(run: Run
     directory.note_level(LEVEL_OF_REVISIONS)
     directory.close()
     ended = run("downgrade", "-d", str(root))
-    assert "has feature level 2, which release 0.2.0 does not know" in ended.err
+    assert "has feature level 2, which release 0.2.0 does not support" in ended.err
     assert not is_database(root / "raft")
 
 

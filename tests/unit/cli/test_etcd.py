@@ -143,9 +143,9 @@ def test_flag_is_translated(line: str, attribute: str, value: Any) -> None:
         ("--name", "--name needs a value"),
         ("--auto-tls false", "'false' is not a flag"),
         ("--auto-tls=maybe", "expected true or false"),
-        ("grpc-proxy start", "no gateway or grpc-proxy"),
+        ("grpc-proxy start", "gateway and grpc-proxy subcommands are not supported"),
         ("--discovery-srv x", "can't start a new member"),
-        ("--peer-crl-file x", "checks no revocation lists"),
+        ("--peer-crl-file x", "revocation lists are not checked"),
         ("--auth-token jwt,pub-key=k", "that another program has signed"),
         ("--auth-token jwt,priv-key", "unknown form"),
         ("--auth-token jwt,priv-key=k,ttl=x", "--auth-token 'x' is not a duration"),
@@ -153,7 +153,7 @@ def test_flag_is_translated(line: str, attribute: str, value: Any) -> None:
         ("--experimental-auto-tls", "no flag --experimental-auto-tls"),
         (f"{PEERS} --peer-cert-allowed-cn ,", "empty names literally"),
         (f"{CLIENTS} --client-cert-allowed-hostname 'a, b'", "spaces around a name"),
-        ("--listen-client-http-urls http://localhost:2379", "each needs an address of its own"),
+        ("--listen-client-http-urls http://localhost:2379", "each needs its own address"),
         ("--force-new-cluster", "meteora recover"),
         ("--listen-peer-urls unix://a:0", "--listen-peer-urls 'unix://a:0' is not a node's URL"),
         ("--listen-client-urls https://a:1", "needs --cert-file"),
@@ -173,7 +173,7 @@ def test_wrong_or_refused_flag_is_one_clear_line(run: Run, line: str, cause: str
 
 def test_ignored_flags_are_named_in_one_line() -> None:
     assert warnings("--snapshot-count=1 --experimental-initial-corrupt-check --proxy off") == [
-        "these flags of etcd have no effect in Meteora: --snapshot-count, --initial-corrupt-check, --proxy"
+        "these etcd flags have no effect in Meteora: --snapshot-count, --initial-corrupt-check, --proxy"
     ]
 
 
@@ -182,8 +182,8 @@ def test_ignored_flags_are_named_in_one_line() -> None:
     [
         ("--auth-token jwt,priv-key=k", "issues its own tokens"),
         ("--wal-dir /x", "keeps its log in --data-dir"),
-        ("--max-txn-ops 20001", "--max-txn-ops counts as 20000"),
-        ("--max-request-bytes 52428800", "--max-request-bytes counts as 33554432"),
+        ("--max-txn-ops 20001", "--max-txn-ops is capped at 20000"),
+        ("--max-request-bytes 52428800", "--max-request-bytes is capped at 33554432"),
     ],
 )
 def test_flag_with_another_effect_is_warned_of(line: str, difference: str) -> None:
@@ -222,7 +222,9 @@ def test_file_is_read_as_go_reads_it(file: Path, text: str, line: str) -> None:
 
 def test_later_document_of_a_file_is_warned_of(file: Path) -> None:
     file.write_text("name: a\n---\nname: b\n")
-    assert warnings(f"--config-file {file}") == [f"{file} has several documents: as in etcd, only the first one counts"]
+    assert warnings(f"--config-file {file}") == [
+        f"{file} has several documents: as in etcd, only the first one is used"
+    ]
 
 
 def test_certificate_without_an_https_url_is_warned_of() -> None:
@@ -302,8 +304,8 @@ def test_file_replaces_flags_and_variables(file: Path, monkeypatch: pytest.Monke
         ("name: !!timestamp 2026-13-45", "is not YAML"),
         ("name: !!python/name:os.getcwd", "this is not YAML"),
         ("- " * 30_000, "is not YAML"),
-        ("ETCD_NAME=a", "has no settings"),
-        ("name: {a: b}", "name has settings of its own"),
+        ("ETCD_NAME=a", "is not a mapping"),
+        ("name: {a: b}", "name has nested settings"),
         ('data-dir: "\\0"', "contains a NUL"),
         ("client-cert-auth: true", "it belongs in client-transport-security"),
         ("auto-tls: true\nclient-transport-security: {auto-tls: false}", "auto-tls has no effect there"),
@@ -311,16 +313,16 @@ def test_file_replaces_flags_and_variables(file: Path, monkeypatch: pytest.Monke
         ("allowed-cn: [a]", "it belongs in client-transport-security or peer-"),
         ("client-transport-security: {tls-min-version: TLS1.3}", "it belongs in the top level"),
         ("peer-transport-security: {peer-cert-allowed-cn: a}", "peer-transport-security, as allowed-cn"),
-        ("client-transport-security: {crl-file: x}", "no revocation lists"),
-        ("peer-transport-security: {client-cert-file: x}", "one certificate"),
+        ("client-transport-security: {crl-file: x}", "revocation lists are not checked"),
+        ("peer-transport-security: {client-cert-file: x}", "one peer certificate"),
         ("peer-transport-security: {allowed-cn: ['Acme,Inc']}", "one with a comma"),
         ("peer-transport-security: {allowed-cn: ['']}", "an empty name"),
         ("client-transport-security: {auto-tls: no, Auto-TLS: yes}", "twice"),
-        ("discovery-config: {token: a, Client: {endpoints: [b]}}", "no discovery"),
+        ("discovery-config: {token: a, Client: {endpoints: [b]}}", "discovery is not supported"),
         ("ClientTLSInfo: {CRLFile: x}", "ClientTLSInfo is not supported"),
-        ("peertlsinfo: {AllowedCN: x}", "here peer-transport-security"),
-        ("HostWhitelist: {a: {}}", "here host-whitelist"),
-        ("ListenClientUrls: [{Scheme: https, Host: 'a:1'}]", "here listen-client-urls"),
+        ("peertlsinfo: {AllowedCN: x}", "documented key peer-transport-security"),
+        ("HostWhitelist: {a: {}}", "documented key host-whitelist"),
+        ("ListenClientUrls: [{Scheme: https, Host: 'a:1'}]", "documented key listen-client-urls"),
         ("auth-token: ''", "turns logins off"),
         ("election-timeout: soon", "expected a whole number"),
     ],

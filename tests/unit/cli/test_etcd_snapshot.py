@@ -80,7 +80,7 @@ def test_member_with_the_latest_term_is_taken(run: Run, tmp_path: Path) -> None:
     assert out.decode().splitlines()[:3] == [
         f"term 1, entry 7: member a in {deposed}",
         f"term 2, entry 6: member b in {latest}",
-        f"Take member b in {latest}: it has every acknowledged write.",
+        f"Use member b in {latest}: it has every acknowledged write.",
     ]
     assert changes_in((tmp_path / "etcd.db").read_bytes()) == [(b"k", b"1"), (b"k", b"2")]
     assert sorted(each.name for each in tmp_path.iterdir()) == ["a", "b", "etcd.db"]
@@ -110,7 +110,7 @@ def test_each_voter_gets_a_command_with_one_new_token(run: Run, tmp_path: Path) 
 def test_member_and_a_replacement_are_no_majority(run: Run, tmp_path: Path) -> None:
     roots = make_member(tmp_path / "a", 1), make_member(tmp_path / "b", 2, instance_id=9)
     status, out, _ = run("etcd-snapshot", "-d", roots[0], "-d", roots[1])
-    assert (status, b"Take" in out, b"Compare a majority of the voters" in out) == (0, False, True)
+    assert (status, b"Use" in out, b"Compare a majority of the voters" in out) == (0, False, True)
 
 
 def test_flushed_state_and_the_log_after_it_are_joined(run: Run, tmp_path: Path) -> None:
@@ -187,7 +187,7 @@ def test_export_reads_the_history_of_a_snapshot(run: Run, tmp_path: Path) -> Non
     values = {at: [each["value"][0] for each in exported(run, file, "--revision", at)] for at in "3456"}
     assert values == {"3": ["2"], "4": ["2", "3"], "5": ["3"], "6": ["4"]}
     assert exported(run, file, "--prefix", "a") == []
-    for revision, cause in (("2", "is compacted"), ("7", "no revision 7 yet")):
+    for revision, cause in (("2", "is compacted"), ("7", "revision 7 does not exist yet")):
         assert cause in run("export", "--from-backup", "-", "--revision", revision, stdin=file).err
 
 

@@ -23,7 +23,7 @@ def lines(*pairs: tuple[bytes, bytes]) -> bytes:
 
 def test_lines_are_put(run: Run, node: Remote) -> None:
     content = lines((b"a", b"1"), (b"\xff", b"\0"))
-    assert run("import", "-a", node.endpoint, stdin=b"\n" + content + b"\n \r\n") == (0, b"2 lines were put\n", "")
+    assert run("import", "-a", node.endpoint, stdin=b"\n" + content + b"\n \r\n") == (0, b"imported 2 lines\n", "")
     assert node.store == {b"a": b"1", b"\xff": b"\0"}
 
 
@@ -45,7 +45,7 @@ def test_lines_are_read_in_the_encoding_of_their_mark(run: Run, node: Remote, tm
     (tmp_path / "lines").write_bytes(
         ("\ufeff" if encoding == "utf-16-le" else "").encode(encoding) + text.encode(encoding)
     )
-    assert run("import", "-a", node.endpoint, str(tmp_path / "lines")).out == b"2 lines were put\n"
+    assert run("import", "-a", node.endpoint, str(tmp_path / "lines")).out == b"imported 2 lines\n"
     assert node.store == {"caf\u00e9".encode(): "\u010a".encode(), b"b": b""}
 
 
@@ -76,7 +76,7 @@ def test_a_line_that_makes_no_sense_is_named(run: Run, node: Remote, tmp_path: P
     status, out, err = run("import", "-a", node.endpoint, str(file))
     assert (status, out) == (1, b"")
     assert err.startswith("meteora: error: line 2: it is not JSON: ")
-    assert err.endswith("; nothing was put\n")
+    assert err.endswith("; nothing was imported\n")
     assert node.store == {}
 
 
@@ -85,7 +85,7 @@ def test_what_was_put_before_a_line_that_makes_no_sense_is_told(
 ) -> None:
     monkeypatch.setattr(MODULE, "BATCH_LINES", 2)
     content = lines((b"a", b"1"), (b"b", b"2"), (b"c", b"3")) + b"{}\n"
-    assert run("import", "-a", node.endpoint, stdin=content).err.endswith("; those before 3 were put\n")
+    assert run("import", "-a", node.endpoint, stdin=content).err.endswith("; the lines before line 3 were imported\n")
     assert node.store == {b"a": b"1", b"b": b"2"}
 
 

@@ -61,7 +61,7 @@ def test_a_serializable_get_writes_the_value_and_says_beside_it_how_old_it_may_b
     assert run("get", "--serializable", "key", "-a", node.endpoint) == (
         0,
         b"value",
-        "meteora: as of entry 10; writes of the last 1.250 s may be missing\n",
+        "meteora: as of entry 10; writes from the last 1.250 s may be missing\n",
     )
     assert node.requests == [kv_pb2.GetReq(key=b"key", serializable=True)]
 

@@ -100,7 +100,7 @@ def test_a_node_can_join_another(address: str, peer: str) -> None:
 
 
 def test_what_is_kept_for_clients_has_room_for_some_requests() -> None:
-    with pytest.raises(ConfigurationError, match="--max-buffered-bytes 4000000 is less than four requests"):
+    with pytest.raises(ConfigurationError, match="--max-buffered-bytes 4000000 is less than four times"):
         checked(NodeConfig(max_buffered_bytes=4_000_000, max_request_bytes=1_000_001))
     checked(NodeConfig(max_buffered_bytes=4_000_000, max_request_bytes=1_000_000))
 
@@ -126,10 +126,13 @@ A, B, C = Path("a"), Path("b"), Path("c")
             NodeConfig(peer_auto_tls=True, peer_allowed_names=("a",)),
             "--peer-allowed-names needs --peer-cert-file and --peer-key-file",
         ),
-        (NodeConfig(cert_file=A, key_file=B, auto_tls=True), "--auto-tls makes a certificate, and --cert-file has one"),
+        (
+            NodeConfig(cert_file=A, key_file=B, auto_tls=True),
+            "--auto-tls generates a certificate, but --cert-file supplies one",
+        ),
         (
             NodeConfig(peer_cert_file=A, peer_key_file=B, peer_trusted_ca_file=C, peer_auto_tls=True),
-            "--peer-auto-tls makes a certificate, and --peer-cert-file has one",
+            "--peer-auto-tls generates a certificate, but --peer-cert-file supplies one",
         ),
     ],
 )

@@ -42,5 +42,5 @@ def test_an_empty_array_of_a_file_is_as_it_says() -> None:
 def test_a_path_that_is_given_and_empty_is_refused(kind: File | Directory) -> None:
     converter = type_of(kind)
     assert isinstance(converter, click.Path)
-    with pytest.raises(click.BadParameter, match="a path is not empty"):
+    with pytest.raises(click.BadParameter, match="the path must not be empty"):
         converter.convert("", None, None)

@@ -45,7 +45,7 @@ def records_in(root: Path, kinds: bytes) -> dict[bytes, bytes]:
 def test_sample_is_restored_whole(restore: Run, tmp_path: Path) -> None:
     status, out, err = restore(SAMPLE)
     assert (status, err) == (0, "")
-    assert out.startswith(b"restored: 3 keys, 1 lease, 2 users and 2 roles of etcd's revision 6; auth is enabled\n")
+    assert out.startswith(b"restored: 3 keys, 1 lease, 2 users and 2 roles at etcd revision 6; auth is enabled\n")
     assert sorted(os.listdir(tmp_path / "new")) == ["LOCK", "identity", "kv-1", "promises", "raft"]  # noqa: PTH208
     assert verify(tmp_path / "new", pytest.fail).keys == 3
     with opened(current_state_path(tmp_path / "new")) as machine:
@@ -82,7 +82,7 @@ def test_replaced_long_values_take_no_space(restore: Run, tmp_path: Path) -> Non
 
 @pytest.mark.parametrize("value", [b"short", b"long" * 500], ids=["short", "long"])
 def test_key_without_its_lease_stays(restore: Run, tmp_path: Path, value: bytes) -> None:
-    assert "1 keys name leases that the snapshot lacks" in restore(snapshot_of(key=[put(2, b"a", value, lease=9)])).err
+    assert "the lease is missing for 1 key" in restore(snapshot_of(key=[put(2, b"a", value, lease=9)])).err
     assert [decode_version(each).lease for each in records_in(tmp_path / "new", b"av").values()] == [0]
     with opened(current_state_path(tmp_path / "new")) as machine:
         assert asyncio.run(machine.reader.get_many([b"a"])) == [value]
@@ -104,12 +104,12 @@ def test_long_key_that_was_deleted_is_no_obstacle(restore: Run) -> None:
         pytest.param(SAMPLE[:40], "it ends before byte", id="cut in the header"),
         pytest.param(SAMPLE[:12288], f"it ends at byte 12288 of {len(SAMPLE) - 32}", id="cut at a page"),
         pytest.param(SAMPLE[:-1], "does not end with the hash", id="cut in the hash"),
-        pytest.param(SAMPLE[:-32], "give --skip-hash-check", id="without the hash"),
+        pytest.param(SAMPLE[:-32], "use --skip-hash-check", id="without the hash"),
         pytest.param(SAMPLE.replace(b"xxx", b"xyx", 1), "its hash does not match", id="changed"),
-        pytest.param(bytes(20000), "begins neither as a backup", id="zeros"),
+        pytest.param(bytes(20000), "is neither a Meteora backup", id="zeros"),
         pytest.param(gzip.compress(SAMPLE), "compressed with gzip", id="gzip"),
         pytest.param(snapshot_of(key=[put(2, b"k" * (MAX_KEY_BYTES + 1))]), "b'kkkk.* has 65537 bytes", id="long key"),
-        pytest.param(snapshot_of(key=[put(2, b"a"), put(3, b"")]), "it is damaged at byte", id="impossible key"),
+        pytest.param(snapshot_of(key=[put(2, b"a"), put(3, b"")]), "it is corrupt at byte", id="impossible key"),
     ],
 )
 @pytest.mark.usefixtures("no_leaks")
@@ -128,7 +128,7 @@ def test_database_without_a_hash_is_restored_on_request(restore: Run) -> None:
 def test_database_of_a_running_etcd_is_refused(restore: Run, tmp_path: Path) -> None:
     with (tmp_path / "etcd.db").open("wb") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
-        assert "a running etcd uses it" in restore(SAMPLE[:-32], "--skip-hash-check").err
+        assert "in use by a running etcd" in restore(SAMPLE[:-32], "--skip-hash-check").err
 
 
 def test_snapshot_from_a_pipe_is_restored(tmp_path: Path) -> None:
@@ -167,7 +167,7 @@ def of_etcd(tmp_path: Path) -> Path:
 
 def test_start_on_the_data_of_etcd_changes_nothing(of_etcd: Path) -> None:
     before = {path: path.stat().st_mtime_ns for path in (of_etcd, *of_etcd.rglob("*"))}
-    with pytest.raises(DataDirectoryError, match="has the data of etcd"):
+    with pytest.raises(DataDirectoryError, match="contains etcd data"):
         DataDirectory.open(of_etcd, 1)
     assert {path: path.stat().st_mtime_ns for path in (of_etcd, *of_etcd.rglob("*"))} == before
 

@@ -204,7 +204,7 @@ def test_removed_member_is_read(run: Run, root: Path, place: str) -> None:
 def test_damaged_state_is_refused(run: Run, root: Path) -> None:
     table = next(root.glob("kv/*.sst"))
     table.write_bytes(b"xxxx" + table.read_bytes()[4:])
-    assert "state is damaged" in refusal(run, root)
+    assert "state is corrupt" in refusal(run, root)
 
 
 def test_diverged_state_is_refused(run: Run, root: Path) -> None:

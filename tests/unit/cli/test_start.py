@@ -190,7 +190,7 @@ def test_every_setting_has_an_option_and_is_tested_here() -> None:
         (["--listen-client-urls", "http://a:1", "--auto-tls"], "http://a:1 would be plain text"),
         (["--listen-peer-urls", "http://a:1", "--peer-auto-tls"], "http://a:1 would be plain text"),
         (["--listen-peer-urls", "http://a:0"], "port 0 can't be advertised"),
-        (["--listen-peer-urls", "http://a:1", "--listen-client-urls", "http://a:1"], "two URLs to listen on have a:1"),
+        (["--listen-peer-urls", "http://a:1", "--listen-client-urls", "http://a:1"], "two listen URLs use a:1"),
         (["--heartbeat-seconds", "0.3", "--election-timeout-seconds", "1"], "less than 5 heartbeats"),
         (["--heartbeat-seconds", "6"], "at most 50"),
         (["--election-timeout-seconds", "5", "--lease-reads"], "--lease-reads needs the default"),

@@ -57,7 +57,7 @@ def test_keys_as_they_are_typed(
 def test_a_range_that_is_given_twice_is_refused(run: Run) -> None:
     status, _, err = run("role", "grant-permission", "r", "read", "a", "b", "--prefix", "-a", "127.0.0.1:9")
     assert status == 2
-    assert "exclude one another" in err
+    assert "are mutually exclusive" in err
 
 
 @pytest.mark.parametrize(
@@ -65,7 +65,7 @@ def test_a_range_that_is_given_twice_is_refused(run: Run) -> None:
     [
         (Permission("read", b"a"), "read 'a'"),
         (Permission("write", b"a/", b"a0"), "write prefix 'a/'"),
-        (Permission("readwrite", b"a", b"c"), "readwrite from 'a' up to and without 'c'"),
+        (Permission("readwrite", b"a", b"c"), "readwrite from 'a' up to but excluding 'c'"),
         (Permission("read", b"\xff", b"\x00"), "read from b'\\xff' on"),
     ],
 )
@@ -99,7 +99,7 @@ def test_without_a_terminal_and_a_password_it_is_said_how_to_give_one(line: str)
     )
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr.startswith(
-        "meteora: error: there is no terminal to ask for the password, and stdin has none: give --new-password-file"
+        "meteora: error: there is no terminal to ask for the password, and stdin has none: use --new-password-file"
     )
 
 

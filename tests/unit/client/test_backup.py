@@ -27,5 +27,5 @@ def test_a_whole_file_is_whole_however_it_is_cut(cuts: list[int]) -> None:
 
 @pytest.mark.parametrize("content", [b"", CONTENT, FILE[:-1], FILE + b"\0", b"x" + FILE[1:], FILE[:-1] + b"\0"])
 def test_any_other_is_not(content: bytes) -> None:
-    with pytest.raises(BackupDamaged, match="damaged in transit"):
+    with pytest.raises(BackupDamaged, match="corrupted in transit"):
         check(content)

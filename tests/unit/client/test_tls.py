@@ -44,7 +44,7 @@ def test_endpoints_that_contradict_each_other_are_refused(endpoints: str) -> Non
 
 @pytest.mark.parametrize(("endpoints", "prefer"), [("a:1", "https://b:2"), ("https://a:1", "c:3,http://b:2")])
 def test_preferred_endpoint_has_the_scheme_of_the_others(endpoints: str, prefer: str) -> None:
-    with pytest.raises(ConfigurationError, match="all use TLS, or none"):
+    with pytest.raises(ConfigurationError, match="use TLS for all endpoints or for none"):
         Client(endpoints, prefer=prefer)
 
 
@@ -74,7 +74,7 @@ def test_a_file_that_is_not_there_is_named(tmp_path: Path) -> None:
 
 def test_what_is_no_authority_is_named(authority: Authority) -> None:
     authority.ca.write_text("nonsense")
-    with pytest.raises(ConfigurationError, match=f"^{authority.ca} holds no certificate"):
+    with pytest.raises(ConfigurationError, match=f"^{authority.ca} contains no readable PEM certificate"):
         target_of("a:1", TlsConfig(ca_file=authority.ca))
 
 

@@ -562,7 +562,7 @@ def test_who_is_refused_by_tls_is_left_a_moment_to_send_the_rest(
         asyncio.get_running_loop().set_exception_handler(lambda _, error: errors.append(error))
         async with serving(tls) as served, socket_to(served.port, context) as (reader, writer):
             writer.write(b"POST /echo HTTP/1.1\r\nhost: test\r\ncontent-length: %d\r\n\r\n" % (MAX_BODY_BYTES + 1))
-            assert status_of(await reader.readuntil(b"bytes here\n")) == 413
+            assert status_of(await reader.readuntil(b" bytes\n")) == 413
             writer.write(bytes(MAX_BODY_BYTES + 1))
             await writer.drain()
             (lingering,) = served.gateway.connections

@@ -655,7 +655,7 @@ def test_a_client_with_too_much_of_half_bodies_is_refused_and_others_are_served(
             assert endpoint.held.total == 200_000
             honest.send(request_frames(1, b"body"))
             assert await honest.response(1) == b"body"
-            assert application.refused == ["this node keeps too much for its clients already: try again later"]
+            assert application.refused == ["this node's client buffers are full: try again later"]
             assert endpoint.held.evict == 1
 
     run(story())

@@ -902,7 +902,7 @@ def test_a_peer_that_answers_no_ping_is_gone() -> None:
             await peer.closed()
             await client.closed
             assert stream.ending is not None
-            assert "nothing was heard" in str(stream.ending)
+            assert "no data received" in str(stream.ending)
 
     run(story())
 

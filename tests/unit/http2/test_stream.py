@@ -297,7 +297,7 @@ def test_who_reads_is_told_that_the_stream_has_ended() -> None:
         async with client_of_peer() as (client, peer):
             stream = client.request(REQUEST)
             peer.send(reset_of(1, ErrorCode.REFUSED_STREAM))
-            with pytest.raises(StreamEnded, match="the peer gave it up") as caught:
+            with pytest.raises(StreamEnded, match="the peer reset the stream") as caught:
                 await stream.read()
             assert caught.value.code == ErrorCode.REFUSED_STREAM
 

@@ -864,7 +864,7 @@ def test_what_a_member_proposes_and_nobody_could_apply_stops_nobody(
             assert not any(each.node.failed.done() for each in trio.nodes)
 
     asyncio.run(run())
-    assert len([record for record in caplog.records if "a proposal is refused" in record.getMessage()]) == 1
+    assert len([record for record in caplog.records if "rejected a proposal" in record.getMessage()]) == 1
 
 
 def test_a_write_that_got_lost_on_the_way_to_the_leader_is_sent_again(tmp_path: Path) -> None:
@@ -1170,7 +1170,7 @@ def test_a_leader_whose_disk_does_not_answer_says_so_once_and_hands_over(
             await stuck
 
     asyncio.run(run())
-    assert len([record for record in caplog.records if "a write to the log does not end" in record.getMessage()]) == 1
+    assert len([record for record in caplog.records if "log write has not finished" in record.getMessage()]) == 1
 
 
 def test_reads_of_a_disk_that_does_not_answer_end_by_their_deadline(tmp_path: Path) -> None:
@@ -1181,7 +1181,7 @@ def test_reads_of_a_disk_that_does_not_answer_end_by_their_deadline(tmp_path: Pa
             for read in (one.node.get, one.node.stale_reads.queue):
                 error = await error_of(read(b"k", soon(0.1)))
                 assert isinstance(error, NotApplied)
-                assert "the disk has not answered in time" in str(error)
+                assert "the disk did not respond in time" in str(error)
         finally:
             answer.set()
             await stuck
@@ -1310,7 +1310,7 @@ def test_a_change_that_can_not_be_made_in_time_was_certainly_not_made(tmp_path: 
             await asyncio.sleep(0)
             error = await error_of(leader.node.membership_changes.make(change(ChangeKind.ADD_LEARNER, 5), soon(0.05)))
             assert isinstance(error, NotApplied)
-            assert str(error) == "another membership change is still under way: try again later"
+            assert str(error) == "another membership change is still in progress: try again later"
             before.cancel()
 
     asyncio.run(run())
@@ -1430,7 +1430,7 @@ def test_nobody_is_made_a_voter_who_has_yet_to_learn_that_it_was_let_in(tmp_path
             await one.node.membership_changes.make(change(ChangeKind.ADD_LEARNER, 2), soon())
             error = await error_of(one.node.membership_changes.make(change(ChangeKind.ADD_VOTER, 2), soon()))
             assert isinstance(error, ChangeRefused)
-            assert "node 2 has yet to learn that it was let in" in str(error)
+            assert "node 2 has not received the entry that admitted it" in str(error)
             assert one.node.members.configuration.voters == {1}
 
     asyncio.run(run())

@@ -105,7 +105,7 @@ def test_log_of_another_user_is_named_and_no_damage(tmp_path, content, monkeypat
     monkeypatch.chdir(data)  # The directories above it are root's.
     os.seteuid(SERVICE[0])
     try:
-        with pytest.raises(DataDirectoryError, match=r"may not use \./raft.*chown -R 65534:") as raised:
+        with pytest.raises(DataDirectoryError, match=r"can't access \./raft.*chown -R 65534:") as raised:
             DataDirectory.open(data.relative_to(data), 1)
     finally:
         os.seteuid(0)

@@ -383,14 +383,14 @@ def test_a_node_that_has_applied_its_removal_is_refused(tmp_path: Path) -> None:
 
 def test_a_node_that_does_not_know_yet_that_it_is_a_member_is_refused(tmp_path: Path) -> None:
     stopped(tmp_path, FOUNDING[:1], [None])
-    assert "has not come far enough" in refusal_of(tmp_path)
+    assert "never caught up" in refusal_of(tmp_path)
 
 
 def test_a_node_under_whose_id_there_was_another_one_is_refused(tmp_path: Path) -> None:
     other = member(3)._replace(instance_id=999)
     joined = ConfChange((Change(ADD, 3),), context=encode_context({3: other}))
     stopped(tmp_path, [FOUNDING[0], joined], [])
-    assert "has not come far enough" in refusal_of(tmp_path)
+    assert "never caught up" in refusal_of(tmp_path)
 
 
 def test_who_is_alone_anyway_is_told_to_just_start(tmp_path: Path) -> None:
@@ -400,7 +400,7 @@ def test_who_is_alone_anyway_is_told_to_just_start(tmp_path: Path) -> None:
 
 def test_a_node_whose_log_is_gone_is_refused_and_none_is_made(root: Path) -> None:
     shutil.rmtree(root / "raft")
-    assert "its log, raft/, is gone" in refusal_of(root)
+    assert "its log (raft/) is missing" in refusal_of(root)
     assert not (root / "raft").exists()
 
 

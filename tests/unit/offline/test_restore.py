@@ -199,7 +199,7 @@ def test_a_directory_that_is_not_empty_is_refused_and_left_as_it_is(content: byt
 def test_what_is_no_directory_is_refused_and_left_as_it_is(content: bytes, tmp_path: Path) -> None:
     (tmp_path / "file").write_bytes(b"mine")
     for root in (tmp_path / "file", tmp_path / "file" / "new"):
-        with pytest.raises(DataDirectoryError, match="make it a directory that this user may write"):
+        with pytest.raises(DataDirectoryError, match="make it a directory writable by this user"):
             restore(content, root)
     assert (tmp_path / "file").read_bytes() == b"mine"
 
@@ -348,7 +348,7 @@ def test_after_a_crash_on_the_way_no_node_starts(
     crash_after(moves, monkeypatch)
     with pytest.raises(Crash):
         restore(content, tmp_path / "new")
-    with pytest.raises(DataDirectoryError, match="was not finished: remove what is in it, and restore again"):
+    with pytest.raises(DataDirectoryError, match="was not finished: empty the directory, and restore again"):
         DataDirectory.open(tmp_path / "new", 1)
     told: list[str] = []
     verify(tmp_path / "new", told.append)
@@ -399,9 +399,9 @@ def test_a_backup_whose_end_does_not_tell_what_is_in_it_is_refused(tmp_path: Pat
             return content + writer.end(2, TERM)
 
         content = asyncio.run(forged())
-    with pytest.raises(BackupDamaged, match="says that it is of entry 2"):
+    with pytest.raises(BackupDamaged, match="its summary specifies entry 2"):
         restore(content, tmp_path / "new")
-    with pytest.raises(BackupDamaged, match="says that it is of entry 2"):
+    with pytest.raises(BackupDamaged, match="its summary specifies entry 2"):
         verify_backup(file_of(content), quiet)
 
 
@@ -432,7 +432,8 @@ def test_a_backup_of_a_feature_level_that_is_not_known_is_refused_and_said_to_be
     content = content_with(tmp_path / "old", LEVEL_KEY, b"\x63")
     (said,) = refusals_of(content, tmp_path / "new")
     assert said == (
-        f"it has feature level 99, and this release knows levels up to {SUPPORTED_LEVEL}: use release {__version__}, "
+        f"it has feature level 99, but this release supports levels up to {SUPPORTED_LEVEL}: "
+        f"use release {__version__}, "
         "which made it, or a later one"
     )
 
@@ -442,7 +443,7 @@ def test_a_backup_of_a_feature_level_that_is_not_known_is_refused_and_said_to_be
     [
         (MEMBERSHIP_KEY, b"nonsense", "its users, membership or position can't be read: "),
         (LEVEL_KEY, b"99", "its users, membership or position can't be read: it: 3939 is not a feature level"),
-        (session_key(1), b"nonsense", "no state can be made of it: "),
+        (session_key(1), b"nonsense", "can't build a state from the snapshot: "),
     ],
 )
 def test_of_a_backup_with_records_that_make_no_sense_is_not_said_what_a_node_should_do(

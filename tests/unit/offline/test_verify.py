@@ -178,7 +178,7 @@ def test_a_node_that_has_not_begun_has_nothing_to_be_damaged(tmp_path: Path) -> 
 def test_etcds_data_is_refused_after_a_swap_has_begun(tmp_path: Path) -> None:
     DataDirectory.open(tmp_path, 1).close()
     (tmp_path / "member" / "snap").mkdir(parents=True)
-    with pytest.raises(DataDirectoryError, match="has data of etcd that was not swapped"):
+    with pytest.raises(DataDirectoryError, match="contains etcd data that was not migrated"):
         verify(tmp_path, pytest.fail)
 
 
@@ -186,10 +186,10 @@ def test_a_damaged_identity_does_not_keep_the_rest_from_being_read(root: Path) -
     flip(root / "identity", 10)
     damages: list[str] = []
     found = verify(root, damages.append)
-    assert (found.entries, found.keys, len(damages), "identity is damaged" in damages[0]) == (7, 6, 1, True)
+    assert (found.entries, found.keys, len(damages), "identity file is corrupt" in damages[0]) == (7, 6, 1, True)
 
 
-@pytest.mark.parametrize(("name", "what"), [("raft", "raft: the raft log is gone"), ("kv", "kv: the state is gone")])
+@pytest.mark.parametrize(("name", "what"), [("raft", "raft: the raft log is gone"), ("kv", "kv: the state is missing")])
 def test_what_is_gone_is_told(root: Path, name: str, what: str) -> None:
     (root / name).rename(root / "elsewhere")
     assert what in told(root)
@@ -224,8 +224,11 @@ def test_earlier_log_that_is_whole_is_counted(earlier_root: Path) -> None:
     [
         (lambda batch: batch.put(entry_key(3), put(3).encode()[:-1] + b"!"), "raft: entry 3: entry 3@1: checksum"),
         (lambda batch: batch.put(entry_key(3), put(4).encode()), "raft: entry 3: entry 4@1 is in its place"),
-        (lambda batch: batch.delete(entry_key(3)), "raft: after entry 2 comes entry 4: what is between is missing"),
-        (lambda batch: batch.delete(entry_key(7)), "raft: the log ends at 6, and not at 7 as its latest write says"),
+        (
+            lambda batch: batch.delete(entry_key(3)),
+            "raft: entry 2 is followed by entry 4: the entries in between are missing",
+        ),
+        (lambda batch: batch.delete(entry_key(7)), "raft: the log ends at 6, but its latest write recorded 7"),
         (lambda batch: batch.put(entry_key(6), Entry(1, 6).encode()), "raft: entry 6: its term is 1, after 2"),
         (lambda batch: batch.put(LOG_STATE_KEY, b"?"), "raft: the record under b'h' fails its checksum"),
         (lambda batch: batch.put(term_run_key(2), b"?"), "fails its checksum"),
@@ -236,7 +239,7 @@ def test_earlier_log_that_is_whole_is_counted(earlier_root: Path) -> None:
         ),
         (
             lambda batch: batch.put(LOG_STATE_KEY, encode_log_state(1, LogState(7, HardState(1, 1, 7)))),
-            "raft: the log ends in term 2, and the term is 1",
+            "raft: the log ends in term 2, but the current term is 1",
         ),
         (
             lambda batch: batch.put(LOG_STATE_KEY, encode_log_state(0, LogState(7, HardState(2, 1, 7)))),
@@ -256,7 +259,7 @@ def test_damage_of_an_earlier_log_is_told_with_its_place(earlier_root: Path, cha
         (LogState(9, STATE), [put(9).encode()], "raft: entry 8 is missing: the log has 8 from 1 to 9"),
         (LogState(8, STATE), [Entry(1, 8).encode()], "raft: entry 8: its term is 1, after 2"),
         (LogState(7, HardState(2, 1, 9)), [], "raft: entry 9 was committed, but the log ends at 7"),
-        (LogState(7, HardState(1, 1, 7)), [], "raft: the log ends in term 2, and the term is 1"),
+        (LogState(7, HardState(1, 1, 7)), [], "raft: the log ends in term 2, but the current term is 1"),
     ],
 )
 def test_damage_of_the_log_is_told_with_its_place(root: Path, state: LogState, entries: list[bytes], what: str) -> None:
@@ -285,7 +288,7 @@ def test_lost_end_of_a_segment_is_told_although_later_ones_are_whole(root: Path)
 @pytest.mark.parametrize(
     ("change", "what"),
     [
-        (lambda batch: batch.put(session_key(9), b"?"), "is not a session of this release"),
+        (lambda batch: batch.put(session_key(9), b"?"), "is not a session record that this release can read"),
         (lambda batch: batch.put(MEMBERSHIP_KEY, b"?"), "kv: the membership record can't be read"),
         (lambda batch: batch.put(APPLIED_KEY, b"?"), "3f is not an applied index"),
         (lambda batch: batch.put(b"x", b""), "kv: key b'x': no release writes this key"),
@@ -295,7 +298,7 @@ def test_lost_end_of_a_segment_is_told_although_later_ones_are_whole(root: Path)
         ),
         (
             lambda batch: batch.put(APPLIED_KEY, encode_position(7, 1)),
-            "kv: the entry that was applied last is 7@1, and 7@2 in the log",
+            "kv: the last applied entry is 7@1, but the log has 7@2",
         ),
     ],
 )

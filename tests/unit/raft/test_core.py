@@ -23,7 +23,7 @@ def led_by_1(size: int = 3) -> Network:
 
 @pytest.mark.parametrize(("heartbeat", "election"), [(0, 10), (10, 10), (11, 10)])
 def test_a_leader_must_be_heard_within_an_election_timeout(heartbeat: int, election: int) -> None:
-    with pytest.raises(InvariantViolation, match="heard within"):
+    with pytest.raises(InvariantViolation, match="shorter than an election timeout"):
         Settings(heartbeat_ticks=heartbeat, election_ticks=election)
 
 
@@ -36,7 +36,7 @@ def test_a_lease_must_outlast_a_heartbeat() -> None:
 
 
 def test_0_is_no_nodes_id() -> None:
-    with pytest.raises(InvariantViolation, match="no node's id"):
+    with pytest.raises(InvariantViolation, match="not a valid node id"):
         lone_member(0)
 
 

@@ -127,7 +127,7 @@ def test_a_stranger_that_is_told_to_campaign_does_not() -> None:
 
 def test_proposals_are_dropped_while_leadership_is_handed_over() -> None:
     network = pending_transfer_to_3()
-    with pytest.raises(ProposalDropped, match="handed to n3"):
+    with pytest.raises(ProposalDropped, match="transferred to n3"):
         network[1].raw.propose([b"x"])
     with pytest.raises(ProposalDropped):
         network[1].raw.propose_conf_change(ConfChange((Change(ChangeKind.ADD_VOTER, 4),)))

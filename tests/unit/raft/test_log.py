@@ -174,7 +174,7 @@ def test_entries_are_cut_short_at_the_limit(low: int, max_bytes: int, count: int
 
 @pytest.mark.parametrize(("low", "high"), [(2, 2), (3, 2), (1, 5), (4, 5)])
 def test_entries_that_are_not_there_are_not_asked_for(low: int, high: int) -> None:
-    with pytest.raises(InvariantViolation, match="of a log that ends at 3"):
+    with pytest.raises(InvariantViolation, match="for a log that ends at 3"):
         log_with((1, 1), (1,)).entries(low, high, ALL_BYTES)
 
 
@@ -451,7 +451,7 @@ def test_a_log_may_begin_after_what_is_applied() -> None:
 
 
 def test_a_log_that_begins_after_what_is_still_to_be_applied_stops_the_node() -> None:
-    with pytest.raises(InvariantViolation, match="entries 3 to 3 are cut off, but not applied"):
+    with pytest.raises(InvariantViolation, match="entries 3 to 3 are compacted, but not applied"):
         cut_log(1, 1, 2, 2, at=3, applied=2)
 
 
@@ -539,7 +539,7 @@ def test_a_write_from_before_a_snapshot_makes_nothing_durable_in_the_log_that_be
 
 def test_a_snapshot_of_what_is_committed_already_is_a_bug() -> None:
     log = log_with((1, 1), committed=2)
-    with pytest.raises(InvariantViolation, match="below what is committed"):
+    with pytest.raises(InvariantViolation, match="not above the commit index"):
         log.restore(snapshot_at(2, 1))
 
 

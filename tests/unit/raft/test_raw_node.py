@@ -27,7 +27,7 @@ from tests.unit.raft.leaders import replicating_leader
 
 
 def test_a_message_from_this_node_itself_is_refused() -> None:
-    with pytest.raises(InvariantViolation, match="came back"):
+    with pytest.raises(InvariantViolation, match="from this node itself"):
         lone_member().raw.step(Message(MessageKind.HEARTBEAT, 1, 1, term=1))
 
 
@@ -160,10 +160,10 @@ def test_only_the_write_that_is_under_way_can_end() -> None:
     member.propose(b"x")
     persist = member.writing
     assert persist is not None
-    with pytest.raises(InvariantViolation, match="not the write that is under way"):
+    with pytest.raises(InvariantViolation, match="not the write that is in flight"):
         member.raw.persisted(Persist(*persist))
     member.raw.persisted(persist)
-    with pytest.raises(InvariantViolation, match="not the write that is under way"):
+    with pytest.raises(InvariantViolation, match="not the write that is in flight"):
         member.raw.persisted(persist)
 
 

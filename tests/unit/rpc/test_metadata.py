@@ -51,7 +51,7 @@ def test_rich_details_of_a_status_may_be_sent() -> None:
     "key", ["", "Upper", "with space", "ö", "a:b", "grpc-status", "grpc-message", "content-type", "te"]
 )
 def test_a_key_that_can_t_be_sent_is_an_error(key: str) -> None:
-    with pytest.raises(ValueError, match="can't be a key"):
+    with pytest.raises(ValueError, match="not a valid metadata key"):
         encode_metadata([(key, "value")])
 
 

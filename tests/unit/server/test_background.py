@@ -33,7 +33,7 @@ def test_failed_task_is_logged_and_starts_again(caplog):
         return starts
 
     assert run(scenario) == [0, 1, 3, 7]
-    assert caplog.text.count('a task failed, and starts again task=work cause="ValueError: bent"') == 3
+    assert caplog.text.count('task failed, restarting it task=work cause="ValueError: bent"') == 3
 
 
 @pytest.mark.parametrize(("error", "reported"), [(DiskFailure("bent"), DiskFailure), (KeyError("bent"), InternalError)])

@@ -10,7 +10,7 @@ from meteora.config import NodeConfig
 from meteora.server.tls import open_tls
 from tests.certificates import Authority
 
-WARNING = "whoever has the certificate of a client can be a peer"
+WARNING = "any client certificate is also accepted as a peer certificate"
 
 
 @pytest.mark.parametrize(

@@ -39,7 +39,7 @@ def test_state_with_alarms_is_sound(tmp_path: Path) -> None:
 @pytest.mark.parametrize("value", [b"", b"\x00" * 8, b"\x00" * 8 + b"\x02", b"\x00" * 10])
 def test_malformed_change_is_not_proposed(value: bytes) -> None:
     command = Command(CommandKind.SET_ALARM, 0, 0, 0, False, b"", value)
-    assert refusal_of(encode_batch([command]), LEVEL_OF_REVISIONS).endswith("is not a change of an alarm")
+    assert refusal_of(encode_batch([command]), LEVEL_OF_REVISIONS).endswith("is not a valid alarm change")
 
 
 def test_alarms_need_the_level_of_revisions() -> None:

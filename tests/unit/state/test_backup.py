@@ -182,6 +182,6 @@ def file_of(content: bytes) -> BinaryIO:
 def test_no_part_is_written_that_no_reader_would_take() -> None:
     writer = BackupWriter()
     writer.begin(HEADER)
-    with pytest.raises(InvariantViolation, match="which nobody would read"):
+    with pytest.raises(InvariantViolation, match="exceeds the size that readers accept"):
         writer.add([(b"a", bytes(MAX_RECORDS_BYTES))])
     assert writer.records == 0

@@ -80,8 +80,8 @@ def test_bytes_after_the_last_command_are_corruption() -> None:
         pytest.param(1, 0, "command 0 .* kind 0 .* another release", id="kind"),
         pytest.param(1, 255, "command 0 .* kind 255 .* another release", id="unknown kind"),
         pytest.param(2, 4, "command 0 .* flags 4, .* another release", id="flags"),
-        pytest.param(27, 1, "ends within command 0", id="key length"),
-        pytest.param(31, 255, "ends within command 0", id="value length"),
+        pytest.param(27, 1, "is truncated in command 0", id="key length"),
+        pytest.param(31, 255, "is truncated in command 0", id="value length"),
     ],
 )
 def test_a_field_that_cannot_be_is_corruption(position: int, byte: int, message: str) -> None:

@@ -268,7 +268,7 @@ def test_a_state_that_the_log_names_and_that_is_gone_is_corruption(tmp_path: Pat
     with opened(tmp_path / "node") as disk:
         assert install_now(disk, manifest)
     shutil.rmtree(tmp_path / "node" / f"kv-{NEW}")
-    with pytest.raises(Corruption, match=f"kv-{NEW}: this directory, which holds the state of this node, is gone"):
+    with pytest.raises(Corruption, match=f"kv-{NEW}: this node's state directory is missing"):
         current_state_path(tmp_path / "node")
     assert names_in(tmp_path / "node") == ["raft"]
 

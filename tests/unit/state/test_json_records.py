@@ -29,5 +29,5 @@ def test_a_field_of_the_right_type_is_taken(take: Any, field: object) -> None:
     ],
 )
 def test_a_field_of_another_type_is_refused(take: Any, field: object) -> None:
-    with pytest.raises(ValueError, match=r"should be|surrogates"):
+    with pytest.raises(ValueError, match=r"expected .*, got|surrogates"):
         take(field)

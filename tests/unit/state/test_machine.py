@@ -119,13 +119,13 @@ def test_a_membership_is_stored_with_its_entry(tmp_path: Path) -> None:
 )
 def test_entries_that_are_not_due_are_a_bug(machine: StateMachine, entries: list[Entry]) -> None:
     machine.apply([entry_of(1, put(b"a", b"1"), term=2), Entry(2, 2)])
-    with pytest.raises(InvariantViolation, match="is due"):
+    with pytest.raises(InvariantViolation, match=r"expected .* or later"):
         machine.apply(entries)
     assert (machine.applied_index, everything_in(machine)) == (2, {b"a": b"1"})
 
 
 def test_commands_are_no_membership(machine: StateMachine) -> None:
-    with pytest.raises(InvariantViolation, match="COMMAND entry 1@1 to be applied where CONF_CHANGE entry 1"):
+    with pytest.raises(InvariantViolation, match="can't apply COMMAND entry 1@1: expected CONF_CHANGE entry 1"):
         machine.apply_membership(entry_of(1), b"members")
 
 

@@ -48,7 +48,7 @@ def test_only_a_leader_raises_the_level(level: int) -> None:
         (b"", "written by another release"),
         (b"\x02", "written by another release"),
         (b"\x01garbage", "command 0 of a batch can't be read"),
-        (encode_batch([put(b"a", b"1")])[:-1], "ends within command 0"),
+        (encode_batch([put(b"a", b"1")])[:-1], "is truncated in command 0"),
     ],
 )
 def test_what_is_no_batch_is_refused(batch: bytes, why: str) -> None:
@@ -76,7 +76,7 @@ NO_INTEGER = "1e999"
 def test_a_change_of_users_that_can_not_be_made_is_refused(field: str, text: str) -> None:
     fields = {**json.loads(Change(0).encode()), field: "here"}
     value = json.dumps(fields).replace('"here"', text).encode()
-    assert "a change of users can't be read" in refusal(change_users(value))
+    assert "an authentication change can't be read" in refusal(change_users(value))
 
 
 @pytest.mark.parametrize("what", ['"more": [[]], ', '"enabled": [[]], '], ids=["unknown", "overridden"])
@@ -84,7 +84,7 @@ def test_a_change_of_users_with_more_in_it_than_is_taken_is_refused(what: str) -
     # Nested deep enough, it can be read here, and not where the stack is deeper.
     value = CHANGE.encode().replace(b"{", b"{" + what.encode(), 1)
     assert Change.decode(value) == CHANGE
-    assert "no member writes it so" in refusal(change_users(value))
+    assert "not canonically encoded" in refusal(change_users(value))
 
 
 def test_transaction_that_changes_a_key_twice_is_refused() -> None:
@@ -102,7 +102,7 @@ def test_compare_of_a_count_needs_its_feature_level() -> None:
     assert decode(COUNTING).compares == (Compare(Target.COUNT, Relation.EQUAL, b"a", b"b", 2),)
     command = Command(CommandKind.RANGE_TRANSACTION, 1, 1, 1, False, b"", COUNTING)
     assert refusal(command) == ""
-    assert refusal(command, level=LEVEL_OF_REVISIONS) == "a compare of a count at feature level 2"
+    assert refusal(command, level=LEVEL_OF_REVISIONS) == "a count compare is not supported at feature level 2"
 
 
 LAST_CHANGE = bytes.fromhex("000000010000000000000000 0602 000000010000000000000000 0000000000000002 61")
@@ -113,8 +113,8 @@ def test_compare_of_a_last_change_needs_level_and_entry() -> None:
     assert decode(LAST_CHANGE).compares == (Compare(Target.LAST_CHANGE, Relation.LESS, b"a", number=2),)
     command = Command(CommandKind.RANGE_TRANSACTION, 1, 1, 1, False, b"", LAST_CHANGE)
     assert refusal(command) == ""
-    assert refusal(command, level=LEVEL_OF_REVISIONS) == "a compare of a last change at feature level 2"
-    assert "does not say so" in refusal(command._replace(kind=CommandKind.TRANSACTION))
+    assert refusal(command, level=LEVEL_OF_REVISIONS) == "a last-change compare is not supported at feature level 2"
+    assert "not marked as a range transaction" in refusal(command._replace(kind=CommandKind.TRANSACTION))
 
 
 def test_a_batch_without_commands_is_refused() -> None:
@@ -124,7 +124,7 @@ def test_a_batch_without_commands_is_refused() -> None:
 def test_the_longest_write_may_be_proposed_and_nothing_that_is_longer() -> None:
     overhead = len(encode_batch([put(b"", b"")]))
     assert refusal(put(b"", bytes(MAX_PROPOSAL_BYTES - overhead))) == ""
-    assert "the longest write" in refusal(put(b"", bytes(MAX_PROPOSAL_BYTES - overhead + 1)))
+    assert "bytes exceeds the limit of" in refusal(put(b"", bytes(MAX_PROPOSAL_BYTES - overhead + 1)))
 
 
 texts = st.text(st.characters(exclude_categories=[]), max_size=3)

@@ -73,7 +73,7 @@ def test_a_directory_with_other_things_in_it_is_refused_and_left_as_it_is(tmp_pa
     for name in names:
         (tmp_path / name).touch()
     message = refusal(tmp_path)
-    assert "things in it that are not Meteora's (" + ", ".join(names[:3]) in message
+    assert "contains files that are not Meteora's (" + ", ".join(names[:3]) in message
     assert sorted(path.name for path in tmp_path.iterdir()) == names
 
 
@@ -124,7 +124,7 @@ def test_what_cannot_be_is_a_bug(tmp_path: Path) -> None:
             directory.create_identity(1, 78)
         with pytest.raises(InvariantViolation, match="has a cluster already"):
             directory.set_cluster(89)
-        with pytest.raises(InvariantViolation, match="not of a removed node"):
+        with pytest.raises(InvariantViolation, match="does not belong to a removed node"):
             directory.set_aside(NOW)
 
 
@@ -191,7 +191,7 @@ def test_a_directory_that_cannot_be_written_is_refused(has_lock: bool) -> None:
         with as_nobody():
             message = refusal(path)
         path.chmod(0o755)
-    assert message.startswith(f"data directory {name} can't be used (Permission denied): make it a directory that")
+    assert message.startswith(f"data directory {name} can't be used (Permission denied): make it a directory writable")
 
 
 def test_a_file_system_without_locks_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -230,7 +230,8 @@ def test_a_lock_that_cannot_be_written_is_refused(tmp_path: Path, monkeypatch: p
 
     monkeypatch.setattr(os, "pwrite", refuse)
     assert refusal(tmp_path) == (
-        f"data directory {tmp_path} can't be used (No space left on device): make room there, or choose another with -d"
+        f"data directory {tmp_path} can't be used (No space left on device): "
+        "free up disk space, or choose another with -d"
     )
 
 
@@ -291,7 +292,7 @@ def test_a_newer_format_is_refused(tmp_path: Path) -> None:
 )
 def test_an_identity_that_cannot_be_read_is_refused(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "identity").write_bytes(content)
-    assert refusal(tmp_path).startswith(f"data directory {tmp_path}: the file identity is damaged (")
+    assert refusal(tmp_path).startswith(f"data directory {tmp_path}: the identity file is corrupt (")
 
 
 @pytest.mark.parametrize("missing", ["node_id", "instance_id", "format_version"])
@@ -299,7 +300,7 @@ def test_an_identity_that_lacks_something_is_refused(tmp_path: Path, missing: st
     fields: dict[str, object] = {"format_version": 1, "node_id": 1, "instance_id": 77}
     del fields[missing]
     write_identity(tmp_path, fields)
-    assert "the file identity is damaged" in refusal(tmp_path)
+    assert "the identity file is corrupt" in refusal(tmp_path)
 
 
 @pytest.mark.long

@@ -12,7 +12,7 @@ PATH = Path("data")
 
 @pytest.mark.parametrize("number", [errno.ENOSPC, errno.EDQUOT])
 def test_no_space_and_no_quota_are_a_full_disk(number: int) -> None:
-    with pytest.raises(DiskFull, match=f"{os.strerror(number)}.*make room"), disk_errors(PATH):
+    with pytest.raises(DiskFull, match=f"{os.strerror(number)}.*free up disk space"), disk_errors(PATH):
         raise OSError(number, os.strerror(number))
 
 

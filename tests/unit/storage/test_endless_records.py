@@ -26,7 +26,7 @@ def block(*records: bytes) -> bytes:
 @pytest.mark.parametrize("record_type", sorted(ENDLESS_TYPES))
 def test_an_endless_record_is_found_with_its_place(tmp_path: Path, name: str, record_type: int) -> None:
     (tmp_path / name).write_bytes(block(record(100, 1)) + block(record(0, 1), record(9, 1), record(10, record_type)))
-    with pytest.raises(Corruption, match=f"{name}: the record at {BLOCK_BYTES + 23} is of a type"):
+    with pytest.raises(Corruption, match=f"{name}: the record at {BLOCK_BYTES + 23} has an invalid type"):
         refuse_endless_records(tmp_path)
 
 

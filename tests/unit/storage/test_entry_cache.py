@@ -69,7 +69,7 @@ def test_all_that_is_not_applied_may_be_truncated() -> None:
 def test_truncating_what_is_applied_is_a_bug() -> None:
     cache = cache_of(10, limit_bytes=0)
     cache.release(6)
-    with pytest.raises(InvariantViolation, match="entry 6 is applied"):
+    with pytest.raises(InvariantViolation, match="entry 6: the applied index is 6"):
         cache.truncate(6)
 
 

@@ -210,10 +210,12 @@ def test_a_fetch_that_is_asked_for_during_an_append_sees_the_log_after_it(log: R
     [
         pytest.param(entries_of(7, 7, term=2), HardState(2), "a gap: entry 7 after 5", id="gap"),
         pytest.param(entries_of(6, 6, 2) + entries_of(8, 8, 2), HardState(2), "entry 8 where 7", id="gap inside"),
-        pytest.param(entries_of(6, 6, term=1), HardState(2), "entry 6@1 after term 2", id="falling term"),
-        pytest.param(entries_of(6, 6, term=3), HardState(2), "entry 6@3 .* in 2", id="entry of the future"),
+        pytest.param(
+            entries_of(6, 6, term=1), HardState(2), "entry 6@1 must have a term between 2 and", id="falling term"
+        ),
+        pytest.param(entries_of(6, 6, term=3), HardState(2), "entry 6@3 .* and 2", id="entry of the future"),
         pytest.param(entries_of(2, 2, term=3), HardState(3), "entry 2 can't be replaced", id="committed entry"),
-        pytest.param([], HardState(1), "the term falls from 2 to 1", id="falling term of the node"),
+        pytest.param([], HardState(1), "the term decreases from 2 to 1", id="falling term of the node"),
         pytest.param([], HardState(2, 3), "a second vote in term 2", id="second vote"),
         pytest.param([], HardState(2, 0), "a second vote in term 2", id="vote taken back"),
     ],

@@ -113,7 +113,7 @@ def test_entries_that_are_not_released_are_not_cut_off(tmp_path: Path) -> None:
     with opened(tmp_path / "raft") as log:
         append(log, entries_of(1, 5), commit=5)
         log.release(3)
-        with pytest.raises(InvariantViolation, match="a cut at 4 of a log whose entries are applied up to 3"):
+        with pytest.raises(InvariantViolation, match="can't compact at 4: entries are only applied up to 3"):
             asyncio.run(log.compact(4))
         assert all_entries(log) == entries_of(1, 5)
 
@@ -121,10 +121,10 @@ def test_entries_that_are_not_released_are_not_cut_off(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("index", "term", "hard_state", "message"),
     [
-        pytest.param(4, 2, {}, "4 can't replace what is committed: 5", id="below the commit index"),
-        pytest.param(5, 2, {}, "5 can't replace what is committed: 5", id="another entry at the commit index"),
-        pytest.param(9, 3, {"term": 2, "vote": 1}, "a snapshot of term 3 in term 2", id="from the future"),
-        pytest.param(9, 1, {"term": 1}, "the term falls", id="falling term"),
+        pytest.param(4, 2, {}, "4 can't replace entries committed up to 5", id="below the commit index"),
+        pytest.param(5, 2, {}, "5 can't replace entries committed up to 5", id="another entry at the commit index"),
+        pytest.param(9, 3, {"term": 2, "vote": 1}, "snapshot term 3 exceeds the current term 2", id="from the future"),
+        pytest.param(9, 1, {"term": 1}, "the term decreases", id="falling term"),
         pytest.param(9, 2, {"vote": 3}, "a second vote", id="second vote"),
     ],
 )

@@ -186,8 +186,10 @@ WHOLE = LogState(12, STATE)
         pytest.param(LogState(13, STATE), [], "entries 1 to 12, and should have 1 to 13", id="the last index is high"),
         pytest.param(LogState(12, HardState(1, 1, 9)), [], "ends in term 2", id="the term is too low"),
         pytest.param(LogState(12, HardState(2, 1, 13)), [], "13 was committed", id="the commit index is too high"),
-        pytest.param(LogState(12, STATE, Base(7, 3)), [], "12@2|2 .* after .* 3", id="the base has another term"),
-        pytest.param(WHOLE, [Entry(1, 12).encode()], "term 1 from 12 on.* after one of term 2", id="the term falls"),
+        pytest.param(LogState(12, STATE, Base(7, 3)), [], "12@2|2 .* previous term 3", id="the base has another term"),
+        pytest.param(
+            WHOLE, [Entry(1, 12).encode()], "term 1 can't start at 12.* the previous term 2", id="the term falls"
+        ),
     ],
 )
 def test_a_write_that_cannot_be_is_corruption(

@@ -755,7 +755,7 @@ def test_a_full_disk_is_told_from_a_broken_one(tmp_path: Path) -> None:
     # The flush writes its table to a device that is always full.
     for number in range(100):
         (tmp_path / "db" / f"{number:06d}.sst").symlink_to("/dev/full")
-    with pytest.raises(DiskFull, match="make room"):
+    with pytest.raises(DiskFull, match="free up disk space"):
         database.flush()
     with pytest.raises(DiskFull):
         database.close()
@@ -831,9 +831,7 @@ def test_a_database_with_an_endless_record_is_refused(tmp_path: Path, read_only:
         f"try: Rocks(Path(sys.argv[1]), RAFT_LOG, read_only={read_only})\n"
         "except Corruption as error: print(error)"
     )
-    assert f"of a type that is never written. {CORRUPTION_ADVICE}" in run_python(
-        code, tmp_path / "db", timeout_seconds=30.0
-    )
+    assert f"has an invalid type. {CORRUPTION_ADVICE}" in run_python(code, tmp_path / "db", timeout_seconds=30.0)
 
 
 # Stalls

@@ -104,7 +104,7 @@ def test_a_disk_that_is_nearly_full_gets_no_snapshot(tmp_path: Path, monkeypatch
     monkeypatch.setattr(shutil, "disk_usage", lambda _: room)
     require_free_space(tmp_path, TABLE_BYTES)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: room._replace(free=room.free - 1))
-    with pytest.raises(DiskFull, match="Make room"):
+    with pytest.raises(DiskFull, match="Free up disk space"):
         TablesWriter(tmp_path, Throttle(), new_table).write(PAIRS)
     assert list(tmp_path.iterdir()) == []
 

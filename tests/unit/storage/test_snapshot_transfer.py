@@ -165,7 +165,7 @@ def test_a_chunk_that_goes_beyond_its_table_is_damage(source: SnapshotSource, re
     asyncio.run(receiver.begin(source.manifest))
     chunk = read(source, Position(0, 0))
     whole = chunk.data * (source.manifest.tables[0].size_bytes // len(chunk.data) + 1)
-    with pytest.raises(SnapshotDamaged, match="goes beyond"):
+    with pytest.raises(SnapshotDamaged, match="exceeds its declared size"):
         write(receiver, Chunk(Position(0, 0), whole, zlib.crc32(whole)))
     assert asyncio.run(receiver.begin(source.manifest)) == (0, 0)
 
@@ -262,7 +262,7 @@ def test_a_snapshot_that_has_no_room_is_refused_before_anything_is_touched(
     receive(source, receiver, max_chunks=7)
     before = contents(tmp_path / "in")
     huge = Manifest(index=9, term=3, membership=b"", tables=(Table(1 << 60, "ab"),))
-    with pytest.raises(DiskFull, match=r"of a snapshot are to be written, and .* are free"):
+    with pytest.raises(DiskFull, match=r"a snapshot needs .* more bytes, but only .* are free"):
         asyncio.run(receiver.begin(huge))
     assert contents(tmp_path / "in") == before
 
@@ -313,5 +313,5 @@ def test_a_table_that_is_gone_or_shorter_is_damage(tmp_path: Path, source: Snaps
     with pytest.raises(SnapshotDamaged, match="ends at 30000"):
         read(source, Position(1, 20_000))
     path.unlink()
-    with pytest.raises(SnapshotDamaged, match="is not there any more"):
+    with pytest.raises(SnapshotDamaged, match="no longer exists"):
         read(source, Position(1, 0))

@@ -79,7 +79,7 @@ def test_the_term_outside_the_log_is_a_bug(index: int) -> None:
 
 def test_a_term_that_falls_is_a_bug() -> None:
     runs = TermRuns([(2, 1)], 1)
-    with pytest.raises(InvariantViolation, match="falls from 2 to 1"):
+    with pytest.raises(InvariantViolation, match="decreases from 2 to 1"):
         runs.append(1)
 
 

@@ -82,7 +82,7 @@ def test_log_that_is_none_of_the_possible_ones_is_damage(tmp_path: Path) -> None
     with pytest.raises(PowerLost):
         disk.step()
     disk.crash()
-    assert "is none of" in disk.damage
+    assert "is not one of" in disk.damage
 
 
 def test_log_that_was_cut_goes_on_with_the_next_index(tmp_path: Path) -> None:

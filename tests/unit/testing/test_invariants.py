@@ -210,7 +210,7 @@ def test_a_committed_entry_that_changes_is_reported(seen: Invariants, nodes: lis
     other = nodes[1]
     other.term = 2
     other.log = log_of(*entries_of(1, 2), committed=2)
-    with pytest.raises(Violation, match="leader completeness: n2#1 takes 2@2 for committed, others 2@1"):
+    with pytest.raises(Violation, match="leader completeness: n2#1 has committed 2@2, but other nodes committed 2@1"):
         seen.check_member(other)
 
 
@@ -343,7 +343,7 @@ def test_a_disk_that_is_written_after_it_has_failed_is_reported(seen: Invariants
     node.disk.fails_next_sync = True
     with pytest.raises(DiskFailure):
         node.disk.log_files.make(1, BLOCK_BYTES).sync()
-    with pytest.raises(Violation, match="a failed disk is not written again: n1#1 goes on"):
+    with pytest.raises(Violation, match="a failed disk is not written again: n1#1 writes to its log"):
         seen.appended(node, entries_of(1), 0, HardState(1))
     with pytest.raises(Violation, match="a failed disk is not written again"):
         seen.cut(node, Base(0, 0), None)
@@ -379,7 +379,7 @@ def test_members_that_differ_at_one_applied_index_are_reported(seen: Invariants,
 def test_another_entry_that_is_applied_at_an_index_is_reported(seen: Invariants, nodes: list[Node]) -> None:
     one, two, _ = nodes
     seen.applied(one, entries_of(1), [])
-    with pytest.raises(Violation, match="state machine safety: n2#1 applies another entry than others at 1@2"):
+    with pytest.raises(Violation, match="state machine safety: n2#1 applies a different entry than other nodes at 1@2"):
         seen.applied(two, entries_of(2), [])
 
 
@@ -438,7 +438,9 @@ def test_states_that_differ_at_one_applied_index_are_reported(seen: Invariants, 
     one, two, _ = nodes
     seen.has_state(one, 5, digest=1)
     seen.has_state(two, 4, digest=2)
-    with pytest.raises(Violation, match="same index, same state: n2#1 holds other bytes than were seen at 5"):
+    with pytest.raises(
+        Violation, match="same index, same state: the state of n2#1 differs from the state seen earlier at 5"
+    ):
         seen.has_state(two, 5, digest=2)
 
 
@@ -495,7 +497,7 @@ def test_members_with_different_logs_in_the_end_are_reported(seen: Invariants, n
     written(nodes[1].disk, LogWrite((), nodes[1].disk.log_state._replace(base=Base(2, 1))))
     seen.agree(nodes)
     nodes[2].holds(*entries_of(1, 1, 2))
-    with pytest.raises(Violation, match="logs agree: n2#1 and n3#1 hold other entries after 2"):
+    with pytest.raises(Violation, match="logs agree: n2#1 and n3#1 hold different entries after 2"):
         seen.agree(nodes)
 
 

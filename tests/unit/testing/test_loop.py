@@ -191,7 +191,7 @@ def test_a_clock_that_stands_still_for_too_many_steps_is_a_livelock() -> None:
         while True:
             await asyncio.sleep(0)
 
-    with pytest.raises(Deadlock, match=f"has stood at 0.000000 for {MAX_STEPS_AT_ONE_INSTANT} steps"):
+    with pytest.raises(Deadlock, match=f"has been stuck at 0.000000 for {MAX_STEPS_AT_ONE_INSTANT} steps"):
         tell(story)
 
 

@@ -237,7 +237,7 @@ def test_nobody_who_listens_and_nobody_who_is_known_are_no_receivers() -> None:
         pair.kill_receiver()
         with pytest.raises(SnapshotNotSent):
             await pair.send()
-        with pytest.raises(SnapshotNotSent, match="no peer"):
+        with pytest.raises(SnapshotNotSent, match="no longer a peer"):
             await pair.sender.send_snapshot(3, Sent())
 
     run(story)

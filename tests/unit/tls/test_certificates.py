@@ -92,10 +92,12 @@ def test_a_key_of_another_certificate_is_named_with_both_files(authority: Author
 def test_what_is_no_certificate_is_named(authority: Authority, field: str, option: str, content: str) -> None:
     files = authority.files("node")
     getattr(files, field).write_text(content)
-    assert refusal(files).startswith(f"{option} {getattr(files, field)} holds no certificate")
+    assert refusal(files).startswith(f"{option} {getattr(files, field)} contains no readable PEM certificate")
 
 
-@pytest.mark.parametrize(("content", "problem"), [("", "is empty"), ("nonsense", "holds no certificate and no key")])
+@pytest.mark.parametrize(
+    ("content", "problem"), [("", "is empty"), ("nonsense", "contains no readable PEM certificate or key")]
+)
 def test_what_is_no_key_is_named(authority: Authority, content: str, problem: str) -> None:
     files = authority.files("node")
     files.key.write_text(content)
@@ -108,7 +110,7 @@ def test_nobody_is_asked_for_the_password_of_a_key(authority: Authority) -> None
     files.key.write_bytes(
         key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, BestAvailableEncryption(b"secret"))
     )
-    assert refusal(files).startswith(f"--key-file {files.key} is encrypted, and its password can")
+    assert refusal(files).startswith(f"--key-file {files.key} is encrypted, which is not supported")
 
 
 @pytest.mark.parametrize(("mode", "is_told"), [(0o600, False), (0o640, False), (0o644, True)])
@@ -118,7 +120,7 @@ def test_a_key_that_others_can_read_is_told_of(
     files = authority.files("node")
     files.key.chmod(mode)
     Certificates(files)
-    assert bool(told(caplog, "others on this host can read a key")) is is_told
+    assert bool(told(caplog, "other users can read the key file")) is is_told
 
 
 @pytest.mark.parametrize(
@@ -207,7 +209,7 @@ def test_a_new_key_that_others_can_read_is_told_of(authority: Authority, caplog:
             await until(lambda: found.counters.reloads)
 
     run(story())
-    assert len(told(caplog, "others on this host can read a key")) == 1
+    assert len(told(caplog, "other users can read the key file")) == 1
 
 
 def test_a_new_authority_is_taken_up(authority: Authority, tmp_path: Path) -> None:

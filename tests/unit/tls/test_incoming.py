@@ -264,6 +264,6 @@ def test_who_is_refused_again_and_again_is_told_of_once_without_secrets(
     run(story())
     (line,) = [record.getMessage() for record in caplog.records]
     assert line == (
-        'TLS connection refused service=test host=127.0.0.1 reason=no-certificate detail="the other end has shown '
+        'TLS connection refused service=test host=127.0.0.1 reason=no-certificate detail="the other end presented '
         'no certificate"'
     )

@@ -60,7 +60,7 @@ def test_a_server_with_the_certificate_of_another_host_is_not_trusted(authority:
     async def story() -> None:
         async with serving(authority.files("server", "other.example")) as server:
             refusal = await refusal_of(server.port, outgoing(authority.files("client")))
-            assert "IP address mismatch, certificate is not valid for '127.0.0.1'; put that into its subj" in refusal
+            assert "IP address mismatch, certificate is not valid for '127.0.0.1'; add the host to its subj" in refusal
 
     run(story())
 

@@ -115,7 +115,8 @@ def test_an_introduction_is_no_message_for_the_node() -> None:
         (
             {"sender": 8},
             Refusal.RELEASE_TOO_OLD,
-            "node 8 runs an older release, and this cluster needs more: start it with the release and the options of "
+            "node 8 runs an older release, but this cluster requires a higher feature level: start it with the same "
+            "release and options as "
             "the other members",
         ),
     ],
@@ -210,9 +211,11 @@ def test_a_batch_with_a_corrupt_entry_is_dropped_whole_and_ends_the_stream(caplo
 @pytest.mark.parametrize(
     ("parts", "why"),
     [
-        pytest.param([], "without one of its entries", id="none"),
-        pytest.param([peer_pb2.EntryPart(data=bytes(30), is_last=True)], "an entry in parts: entry 0@0", id="damaged"),
-        pytest.param([peer_pb2.EntryPart(data=bytes(30))], "without one of its entries", id="not all"),
+        pytest.param([], "missing one of its entries", id="none"),
+        pytest.param(
+            [peer_pb2.EntryPart(data=bytes(30), is_last=True)], "corrupt chunked entry: entry 0@0", id="damaged"
+        ),
+        pytest.param([peer_pb2.EntryPart(data=bytes(30))], "missing one of its entries", id="not all"),
         pytest.param([peer_pb2.EntryPart(data=bytes(30))] * 4, "a message with more than 100 bytes", id="too long"),
     ],
 )

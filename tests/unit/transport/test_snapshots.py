@@ -260,5 +260,5 @@ def test_a_receiver_that_wants_more_than_there_is_does_not_keep_the_sender() -> 
     class Insatiable(Received):
         is_complete = False
 
-    with pytest.raises(SnapshotNotSent, match="node 2 wants data beyond the end"):
+    with pytest.raises(SnapshotNotSent, match="node 2 requested data beyond the end"):
         asyncio.run(send(Sent(), Insatiable(END)))

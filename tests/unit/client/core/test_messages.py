@@ -52,4 +52,7 @@ def test_put_without_memory_for_it_was_not_applied(kind: str) -> None:
     with remotes(1) as (node,):
         command = [sys.executable, "-c", PUT_WITHOUT_MEMORY, kind, node.endpoint]
         done = subprocess.run(command, capture_output=True, text=True, timeout=50, check=False)
-        assert (done.stdout, done.stderr) == ("the put was rejected: this process lacks the memory for it\n", "")
+        assert (done.stdout, done.stderr) == (
+            "the put was rejected: this process does not have enough memory to encode it\n",
+            "",
+        )

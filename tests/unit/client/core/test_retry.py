@@ -366,9 +366,9 @@ MAJORITY = "check that a majority of the nodes runs and can be reached, then try
         (get, NOT_APPLIED, MAJORITY.capitalize()),
         (status, Failure(AttemptOutcome.NOT_APPLIED, f"{NO_LOGIN}no leader"), MAJORITY.capitalize()),
         (get, OVERLOADED, "Try again later"),
-        (get, UNSERVED, "Check that a node runs there and can be reached, then try again"),
-        (serializable_get, UNSERVED, "Check that a node runs there and can be reached, then try again"),
-        (status, UNSERVED, "Check that a node runs there and can be reached, then try again"),
+        (get, UNSERVED, "Check that a node is running there and can be reached, then try again"),
+        (serializable_get, UNSERVED, "Check that a node is running there and can be reached, then try again"),
+        (status, UNSERVED, "Check that a node is running there and can be reached, then try again"),
     ],
 )
 def test_the_final_error_ends_with_what_to_do(

@@ -185,7 +185,7 @@ def test_server_that_speaks_no_http2_is_named() -> None:
         try:
             with (
                 Client(f"127.0.0.1:{listener.getsockname()[1]}", timeout_seconds=0.3) as client,
-                pytest.raises(NotApplied, match="no HTTP/2 there"),
+                pytest.raises(NotApplied, match="does not speak HTTP/2"),
             ):
                 client.get("key")
         finally:
@@ -237,6 +237,6 @@ def test_answer_that_can_not_be_read_leaves_a_write_in_doubt() -> None:
     with (
         server_of(answers) as endpoint,
         Client(endpoint, timeout_seconds=0.3) as client,
-        pytest.raises(OutcomeUnknown, match="an answer that can't be read"),
+        pytest.raises(OutcomeUnknown, match="the response can't be decoded"),
     ):
         client.put("key", "value")

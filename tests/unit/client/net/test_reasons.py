@@ -29,10 +29,10 @@ def untrusted(code: int, message: str) -> ssl.SSLCertVerificationError:
         ),
         (
             untrusted(62, "Hostname mismatch"),
-            "can't connect: its certificate is for another host: connect by a name in the certificate, or "
-            "give the name in its certificate",
+            "can't connect: its certificate is for another host: connect to a name in the certificate, or "
+            "specify the name in its certificate",
         ),
-        (NO_TLS, "can't connect: it speaks TLS only: connect by https://, or name the CA to trust"),
+        (NO_TLS, "can't connect: it speaks TLS only: connect with https://, or specify the CA to trust"),
     ],
 )
 def test_reason_is_in_plain_words(error: Exception | str, why: str) -> None:

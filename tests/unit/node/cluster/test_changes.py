@@ -32,7 +32,7 @@ def test_a_change_is_done_when_its_entry_is_applied() -> None:
 def test_another_entry_in_its_place_means_certainly_not_applied() -> None:
     error = outcome_after(lambda changes: changes.applied(INDEX, TERM + 1))
     assert isinstance(error, NotApplied)
-    assert str(error) == "another leader's entry took the change's place: try again"
+    assert str(error) == "another leader's entry overwrote the change: try again"
 
 
 def test_other_entries_say_nothing_of_a_change() -> None:
@@ -46,13 +46,13 @@ def test_a_change_waits_until_its_deadline() -> None:
 def test_change_without_a_timely_answer_has_unknown_outcome() -> None:
     error = outcome_after(lambda changes: changes.expire(DEADLINE, "no answer in time"))
     assert isinstance(error, OutcomeUnknown)
-    assert str(error) == "no answer in time: the change may yet be applied, look at the status"
+    assert str(error) == "no answer in time: the change may still be applied, check the cluster status"
 
 
 def test_replaced_change_has_unknown_outcome() -> None:
     error = outcome_after(lambda changes: changes.add(INDEX, TERM + 1, DEADLINE))
     assert isinstance(error, OutcomeUnknown)
-    assert str(error) == "this node lost the lead meanwhile: the change may yet be applied, look at the status"
+    assert str(error) == "this node lost leadership: the change may still be applied, check the cluster status"
 
 
 def test_giving_up_answers_before_the_deadline() -> None:

@@ -97,7 +97,7 @@ def test_an_older_checkpoint_is_enough() -> None:
     alarm = DivergenceAlarm(2)
     for member in (1, 3):
         alarm.heard(member, encode_checkpoints([point(8), point(9, index=200)]))
-    with pytest.raises(StateDiverged, match=r"at index 100: its checksum is 00000007, theirs is 00000008"):
+    with pytest.raises(StateDiverged, match=r"at index 100: its checksum is 00000007, the cluster's is 00000008"):
         alarm.compare([point(7), point(7, index=150)], THREE, 1)
 
 
@@ -108,7 +108,7 @@ def test_a_difference_is_logged_once_with_index_and_both_checksums(caplog: pytes
         alarm.compare([point(7), point(7, index=200)], THREE, 1)
     (record,) = caplog.records
     assert record.levelname == "ERROR"
-    assert "member's state differs" in record.getMessage()
+    assert "state checksum differs from another member's" in record.getMessage()
 
 
 def test_it_is_due_once_in_a_while() -> None:

@@ -24,12 +24,12 @@ def watched(*seen: View) -> tuple[LeadershipLog, NodeCounts, list[str]]:
     ("seen", "told"),
     [
         ([(2, 1, LEADER)], "this node became leader in term 2"),
-        ([(2, 3, FOLLOWER)], "node 3 leads in term 2"),
-        ([(1, 0, PRE_CANDIDATE)], "this node is asking for votes: no leader was heard (term 1)"),
-        ([(2, 3, FOLLOWER), (3, 0, CANDIDATE)], "this node is asking for votes: the leader hands over (term 3)"),
+        ([(2, 3, FOLLOWER)], "node 3 became leader in term 2"),
+        ([(1, 0, PRE_CANDIDATE)], "this node is requesting votes: no contact with a leader (term 1)"),
+        ([(2, 3, FOLLOWER), (3, 0, CANDIDATE)], "this node is requesting votes: leadership transfer (term 3)"),
         ([(2, 3, FOLLOWER), (3, 0, FOLLOWER)], "no leader is known: an election has begun (term 3)"),
         ([(2, 3, FOLLOWER), (2, 0, FOLLOWER)], "no leader is known (term 2)"),
-        ([(2, 1, LEADER), (2, 0, FOLLOWER)], "this node is no longer leading: no majority of the voters was heard"),
+        ([(2, 1, LEADER), (2, 0, FOLLOWER)], "this node is no longer leading: lost contact with a quorum"),
     ],
 )
 def test_it_is_told_who_leads_and_why_nobody_does(seen: list[View], told: str) -> None:

@@ -92,7 +92,7 @@ def test_a_record_that_makes_no_sense_is_corruption(record: bytes) -> None:
 
 def test_a_record_of_another_release_is_refused_as_such() -> None:
     record = BOTH.encode().replace(b'"version": 1', b'"version": 2')
-    with pytest.raises(Corruption, match="a membership record of version 2: written by another release"):
+    with pytest.raises(Corruption, match="the membership record has version 2: written by another release"):
         Members.decode(record)
 
 

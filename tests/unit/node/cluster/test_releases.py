@@ -50,8 +50,8 @@ def test_a_member_that_comes_back_with_an_older_release_holds_all_back(releases:
 
 def test_who_holds_all_back_is_named(releases: Releases) -> None:
     releases.note(2, 20, Release(0, "1.0.0"), THREE)
-    assert releases.older_than(1, THREE) == "node 2 runs release 1.0.0, node 3 has not said what it runs"
-    assert releases.older_than(0, THREE) == "node 3 has not said what it runs"
+    assert releases.older_than(1, THREE) == "node 2 runs release 1.0.0, node 3 has not reported its release"
+    assert releases.older_than(0, THREE) == "node 3 has not reported its release"
 
 
 def test_nobody_speaks_for_this_node(releases: Releases) -> None:
@@ -65,7 +65,7 @@ def test_strangers_are_forgotten_when_they_are_many(releases: Releases) -> None:
         releases.note(stranger, 10 * stranger, NEW, THREE)
     voters = (1, 2, 100, 101 + MAX_UNKNOWN)
     later = Members(Configuration(frozenset(voters)), {each: member(each) for each in voters})
-    assert releases.older_than(1, later) == "node 100 has not said what it runs"
+    assert releases.older_than(1, later) == "node 100 has not reported its release"
 
 
 def test_a_proposed_level_counts_in_its_term_only(releases: Releases) -> None:

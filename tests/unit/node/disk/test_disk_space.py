@@ -285,14 +285,14 @@ def test_a_disk_that_does_not_say_what_is_free_stops_nobody_and_is_taken_to_be_a
         gauge.free_bytes = 0 if was_low else 1000
         await until(lambda: bool(one.node.disk_space.alarms) is was_low)
         gauge.failure = OSError(errno.EIO, "Input/output error")
-        await until(lambda: told("the disk does not say how much is free"))
+        await until(lambda: told("can't measure free disk space"))
         looks = gauge.looks
         await until(lambda: gauge.looks > looks + 1)
         assert bool(one.node.disk_space.alarms) is was_low
         await one.node.delete(b"key", soon())
         gauge.failure, gauge.free_bytes = None, 1000
-        await until(lambda: told("the disk says again") and not one.node.disk_space.alarms)
-        assert told("the disk does not say") == 1
+        await until(lambda: told("free disk space can be measured again") and not one.node.disk_space.alarms)
+        assert told("can't measure free disk space") == 1
 
     alone(tmp_path, story, min_free_bytes=500)
 

@@ -198,7 +198,7 @@ def test_a_snapshot_that_can_not_be_read_any_more_had_better_be_another_one(tmp_
         async with one.snapshots.lent(1) as source:
             assert source is not None
             shutil.rmtree(one.directory)
-            with pytest.raises(SnapshotUnusable, match="not there any more"):
+            with pytest.raises(SnapshotUnusable, match="no longer exists"):
                 await Outgoing(7, source).read(SnapshotPosition(0, 0))
 
     with_maker(tmp_path, story)
@@ -248,7 +248,7 @@ async def nobody(_: Manifest) -> None:
 def test_a_snapshot_of_what_is_committed_here_is_not_wanted(tmp_path: Path) -> None:
     async def story(one: Maker) -> None:
         encoded, disk = (await manifest_of(one)).encode(), DiskThread("in")
-        with pytest.raises(SnapshotUnwanted, match="the log is committed up to 1 here, beyond 1"):
+        with pytest.raises(SnapshotUnwanted, match="commit index 1 already covers snapshot index 1"):
             IncomingSnapshots(tmp_path, disk).open(2, 7, encoded, 1, nobody)
         disk.close()
 
@@ -307,7 +307,7 @@ def test_one_that_stands_still_gives_way_to_another_one(tmp_path: Path, sender: 
             still = snapshots.open(2, 7, outgoing.manifest, 0, nobody)
             await still.begin()
             later = snapshots.open(sender, term, outgoing.manifest, 0, take)
-            with pytest.raises(SnapshotUnwanted, match="another one has come in its place"):
+            with pytest.raises(SnapshotUnwanted, match="another snapshot has superseded this one"):
                 await still.write(found[0])
             still.close()
             assert await later.begin() == SnapshotPosition(0, 0)
@@ -568,7 +568,7 @@ def test_a_node_that_has_stopped_makes_no_state_of_a_snapshot_that_is_whole_only
 def test_a_snapshot_of_a_term_that_is_over_is_not_wanted(tmp_path: Path) -> None:
     async def story(trio: Trio) -> None:
         follower = trio.followers[0].node
-        with pytest.raises(SnapshotUnwanted, match="term 1 is over"):
+        with pytest.raises(SnapshotUnwanted, match="term 1 is stale"):
             follower.inbox.offered(trio.leader.node.node_id, 1, b"")
 
     with_three(tmp_path, story)
@@ -582,7 +582,7 @@ def test_a_leader_that_offers_what_is_here_already_is_told_how_far_this_log_is(t
         term, told = leader.node.status().term, len(acknowledged_by(trio, follower))
         async with leader.node._snapshots.outgoing.lent(1) as source:
             assert source is not None
-            with pytest.raises(SnapshotUnwanted, match="the log is committed up to"):
+            with pytest.raises(SnapshotUnwanted, match="already covers snapshot index"):
                 follower.node.inbox.offered(leader.node.node_id, term, source.manifest.encode())
             await until(lambda: len(acknowledged_by(trio, follower)) > told)
             assert acknowledged_by(trio, follower)[-1] >= source.manifest.index

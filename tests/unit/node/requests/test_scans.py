@@ -78,7 +78,7 @@ def test_one_that_is_called_off_was_not_done(tmp_path: Path) -> None:
 
     with opened(tmp_path) as machine:
         scans = Scans(filled(machine), at_once, pytest.fail)
-        with pytest.raises(NotApplied, match="try again, or ask another"):
+        with pytest.raises(NotApplied, match="retry, or use another"):
             asyncio.run(called_off())
         assert not scans.is_busy
 

@@ -217,8 +217,8 @@ def test_of_a_write_whose_record_is_gone_nobody_knows() -> None:
         writes.applied(applied(1, outcome=Outcome.EXPIRED))
         assert isinstance(error := result.exception(), OutcomeUnknown)
         assert str(error) == (
-            "the record of this client's earlier writes is gone, so it can't be told whether this one was applied "
-            "before: read the key to find out"
+            "the record of this client's earlier writes is gone, so it is unknown whether this write was already "
+            "applied: read the key to find out"
         )
 
     with_writes(story)
@@ -430,7 +430,7 @@ def test_at_the_bound_a_retry_is_not_said_to_be_certainly_lost(monkeypatch: pyte
     monkeypatch.setattr(module, "MAX_PENDING_WRITES", 0)
 
     def story(writes: PendingWrites) -> None:
-        with pytest.raises(OutcomeUnknown, match="may have been applied when it was sent before"):
+        with pytest.raises(OutcomeUnknown, match="an earlier attempt may have been applied"):
             writes.add(put(1, retry=True), DEADLINE)
 
     with_writes(story)

@@ -26,7 +26,7 @@ def test_bucket_yields_its_items_in_order(count: int, page_bytes: int, newer_met
 def test_damage_in_either_header_is_refused(page: int) -> None:
     content = bytearray(database_of())
     content[page * PAGE_BYTES + 32] ^= 1
-    with pytest.raises(BackupDamaged, match="the header of its database is wrong"):
+    with pytest.raises(BackupDamaged, match="its database header is invalid"):
         items_of(content)
 
 
@@ -38,7 +38,7 @@ def test_file_of_a_big_endian_machine_is_named() -> None:
 def test_page_below_itself_is_refused() -> None:
     writer = BoltWriter()
     root = writer.add(*branch([writer.next_page]))
-    with pytest.raises(BackupDamaged, match="no tree"):
+    with pytest.raises(BackupDamaged, match="do not form a tree"):
         items_of(writer.file({"key": bucket_at(root)}))
 
 
@@ -47,7 +47,7 @@ def test_shared_pages_do_not_take_exponential_time() -> None:
     page = writer.add(*leaf([]))
     for _ in range(MAX_DEPTH - 1):
         page = writer.add(*branch([page] * 10))
-    with pytest.raises(BackupDamaged, match="no tree"):
+    with pytest.raises(BackupDamaged, match="do not form a tree"):
         items_of(writer.file({"key": bucket_at(page)}))
 
 
@@ -58,7 +58,7 @@ def test_shared_pages_do_not_take_exponential_time() -> None:
         (branch([2**64 - 1]), "refers to page"),
         (branch([]), "neither a branch nor a leaf"),
         ((16, 0, b""), "neither a branch nor a leaf"),
-        ((LEAF, 1, leaf([(b"a", b""), (b"b", b"")])[2]), "not in its place"),
+        ((LEAF, 1, leaf([(b"a", b""), (b"b", b"")])[2]), "invalid offset or length"),
         (leaf([(b"b", b""), (b"a", b"")]), "not in order"),
     ],
 )

@@ -71,20 +71,20 @@ def test_database_of_another_program_is_refused() -> None:
     ],
 )
 def test_impossible_change_is_refused(change: tuple[bytes, bytes]) -> None:
-    with pytest.raises(BackupDamaged, match="damaged at byte"):
+    with pytest.raises(BackupDamaged, match="corrupt at byte"):
         revision_of(key=[change])
 
 
 @pytest.mark.parametrize(("lease", "ttl_seconds"), [(0, 5), (7, 0), (7, 2**62)])
 def test_impossible_lease_is_refused(lease: int, ttl_seconds: int) -> None:
     item = lease.to_bytes(8), lease_pb2.Lease(ID=lease, TTL=ttl_seconds).SerializeToString()
-    with pytest.raises(BackupDamaged, match="a lease has a wrong id or time"):
+    with pytest.raises(BackupDamaged, match="a lease has an invalid id or TTL"):
         list(opened(lease=[item]).leases())
 
 
 @pytest.mark.parametrize("item", [(b"authEnabled", b"\x03"), (b"authEnablee", b"\x01")])
 def test_damage_does_not_disable_auth(item: tuple[bytes, bytes]) -> None:
-    with pytest.raises(BackupDamaged, match="whether auth is enabled"):
+    with pytest.raises(BackupDamaged, match="authentication setting is invalid"):
         opened(auth=[item]).is_auth_enabled()
 
 

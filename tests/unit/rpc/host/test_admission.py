@@ -15,7 +15,7 @@ def admission(monkeypatch: pytest.MonkeyPatch) -> Admission:
 def test_long_messages_are_let_in_up_to_the_bound(admission: Admission) -> None:
     admission.enter(LONG_BYTES + 1)
     admission.enter(LONG_BYTES + 1)
-    with pytest.raises(CallFailed, match="too many long requests"):
+    with pytest.raises(CallFailed, match="too many large requests"):
         admission.enter(LONG_BYTES + 1)
 
 

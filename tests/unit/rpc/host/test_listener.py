@@ -172,7 +172,7 @@ def test_unix_socket_of_a_running_server_is_kept(tmp_path: Path, monkeypatch: py
     monkeypatch.chdir(tmp_path)
     with bound("socket", UNIX_PORT) as first:
         listen([first], "socket", UNIX_PORT)
-        with pytest.raises(AddressInUse, match="can't listen on socket: another process or file"):
+        with pytest.raises(AddressInUse, match="can't listen on socket: the path is in use by another process or file"):
             bind("socket", UNIX_PORT)
 
 

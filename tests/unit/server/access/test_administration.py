@@ -131,7 +131,7 @@ def test_users_are_not_enabled_without_a_root_that_can_log_in(tmp_path: Path) ->
         await refused(users.enable(own()), "with a password")
         await users.change_password(ROOT, "secret", own())
         await users.revoke_role(ROOT, ROOT, own())
-        await refused(users.enable(own()), "and the role root")
+        await refused(users.enable(own()), "a user root with the role root")
         await users.grant_role(ROOT, ROOT, own())
         await users.enable(own())
         assert node.users.is_enabled
@@ -143,8 +143,8 @@ def test_users_are_not_enabled_without_a_root_that_can_log_in(tmp_path: Path) ->
 def test_root_stays_while_users_are_enabled_and_may_go_afterwards(tmp_path: Path) -> None:
     async def story(users: Administration, node: Node) -> None:
         await enabled(users)
-        await refused(users.delete_user(ROOT, own()), "auth disable comes first")
-        await refused(users.revoke_role(ROOT, ROOT, own()), "auth disable comes first")
+        await refused(users.delete_user(ROOT, own()), "auth disable first")
+        await refused(users.revoke_role(ROOT, ROOT, own()), "auth disable first")
         await users.disable(own())
         await users.delete_user(ROOT, own())
         assert node.users.users == {}
@@ -329,7 +329,7 @@ def test_a_role_does_not_grow_beyond_what_members_can_send_one_another(tmp_path:
         large = Role(tuple(Permission(Access.READ, bytes([each]) + b"x" * (MAX_KEY_BYTES - 1)) for each in range(127)))
         await node.change_users(Change(0, roles={"r": large}), soon())
         work = users.grant_permission("r", Permission(Access.READ, b"y" * MAX_KEY_BYTES), own())
-        await refused(work, "have more roles with less in each")
+        await refused(work, "split large roles")
         assert node.users.roles["r"] == large
 
     administered(tmp_path, story)
@@ -357,14 +357,14 @@ def test_all_keys_are_a_range(tmp_path: Path) -> None:
 def test_what_makes_no_sense_is_refused_with_the_reason(tmp_path: Path) -> None:
     async def story(users: Administration, _: Node) -> None:
         await users.add_user("alice", "", own())
-        await refused(users.add_user("", "", own()), "a name has", InvalidRequest)
-        await refused(users.add_user("a\nb", "", own()), "a name has", InvalidRequest)
-        await refused(users.add_user("a:b", "", own()), "no colon", InvalidRequest)
+        await refused(users.add_user("", "", own()), "a name must have", InvalidRequest)
+        await refused(users.add_user("a\nb", "", own()), "a name must have", InvalidRequest)
+        await refused(users.add_user("a:b", "", own()), "can't contain a colon", InvalidRequest)
         await refused(users.change_password("alice", "", own()), "can't be empty", InvalidRequest)
         await refused(users.delete_user("bob", own()), "there is no user 'bob'")
         await refused(users.grant_role("alice", "reader", own()), "there is no role 'reader'")
         await refused(users.revoke_role("alice", "reader", own()), "does not have the role")
-        await refused(users.add_role(ROOT, own()), "there is a role 'root' already")
+        await refused(users.add_role(ROOT, own()), "role 'root' already exists")
         await refused(users.delete_role(ROOT, own()), "the role root")
         await refused(users.grant_permission(ROOT, Permission(Access.READ, b"a"), own()), "the role root")
 
@@ -421,7 +421,7 @@ def test_a_login_that_is_overtaken_by_the_end_of_users_brings_no_token(tmp_path:
 
         with pytest.MonkeyPatch.context() as monkeypatch:
             monkeypatch.setattr(node, "change_users", after_the_end)
-            await refused(users.log_in(ROOT, "secret", "there", soon()), "users are not enabled")
+            await refused(users.log_in(ROOT, "secret", "there", soon()), "authentication is not enabled")
         assert node.users.tokens == {}
 
     administered(tmp_path, story)

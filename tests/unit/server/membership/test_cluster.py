@@ -131,7 +131,9 @@ def test_a_leader_that_can_not_hand_over_does_not_remove_itself(
         async with three(tmp_path) as trio:
             leader = trio.leader.node
             change = Cluster(leader, 1, Dialler()).change(removing(leader.node_id), own())
-            with pytest.raises(NotApplied, match="leads, and no other could take over; nothing was changed"):
+            with pytest.raises(
+                NotApplied, match="is the leader, and no other member could take over; nothing was changed"
+            ):
                 await change
             assert leader.node_id in leader.members.by_id
 
@@ -191,8 +193,8 @@ def test_who_is_needed_for_a_majority_that_answers_stays_a_voter(
                 await members.change(request, own())
             left = ", ".join(map(str, sorted({leader.node_id, lost})))
             assert str(refusal.value) == (
-                f"of the voters that would be left ({left}) too many are silent to be a majority: node {lost} at "
-                f"host{lost}:7000; start what is silent, or, if it is lost for good, remove that first: "
+                f"the remaining voters ({left}) would have no quorum, because these are not responding: node {lost} at "
+                f"host{lost}:7000; start them or, if they are permanently lost, remove them first: "
                 f"meteora leave -i {lost}; or force the change"
             )
             # As it says:

@@ -86,7 +86,7 @@ def test_the_first_founds_a_cluster_once_all_others_are_new(met: Met) -> None:
 
 def test_no_other_than_the_first_founds_one(met: Met, caplog: pytest.LogCaptureFixture) -> None:
     assert met(lambda known: [Newcomer(2, known), Newcomer(3, known)], is_first=False) is None
-    assert "the first of --initial-cluster, is to found it" in caplog.text
+    assert "the first node in --initial-cluster, to bootstrap it" in caplog.text
 
 
 @pytest.mark.long
@@ -121,7 +121,7 @@ def test_addresses_that_lead_to_one_node_are_no_cluster(
     instances: tuple[int, int], met: Met, caplog: pytest.LogCaptureFixture
 ) -> None:
     assert met(lambda known: [Newcomer(each, known) for each in instances]) is None
-    assert "lead to one node" in caplog.text
+    assert "point to the same node" in caplog.text
 
 
 @pytest.mark.parametrize(("cluster_id", "is_joined"), [(7, True), (8, False)])
@@ -140,7 +140,7 @@ def test_who_was_removed_joins_its_own_cluster_where_that_was_last(
         return
     with pytest.raises(TimeoutError):
         asyncio.run(found())
-    assert "was removed from cluster 0000000000000008, and founds no other one" in caplog.text
+    assert "was removed from cluster 0000000000000008, and will not bootstrap a new one" in caplog.text
 
 
 @pytest.fixture
@@ -175,7 +175,7 @@ def test_a_node_with_the_address_of_another_one_founds_none(
     met_as_first: MetAsFirst, caplog: pytest.LogCaptureFixture
 ) -> None:
     assert met_as_first(lambda known: [Newcomer(3, known), Newcomer(2, known)]) is None
-    assert "its own address, leads to another node" in caplog.text
+    assert "points to another node: see --advertise-address" in caplog.text
 
 
 def test_a_node_with_the_address_of_a_member_is_to_hear_of_it_from_that_one(met_as_first: MetAsFirst) -> None:
@@ -193,7 +193,7 @@ def test_one_that_is_on_the_list_by_another_name_is_told_so(
                 await serve(stack, int(address.rpartition(":")[2]), Newcomer(instance_id, addresses))
             with pytest.raises(TimeoutError):
                 await asyncio.wait_for(meet(Dialler(), addresses, "0.0.0.0:7000", 1), WAIT_SECONDS)
-        assert f"{addresses[0]} is this node, which calls itself 0.0.0.0:7000: see --advertise-address" in caplog.text
+        assert f"{addresses[0]} is this node, but it advertises 0.0.0.0:7000: see --advertise-address" in caplog.text
 
     asyncio.run(wait())
 

@@ -4,7 +4,7 @@ import pytest
 from meteora.observability.logs import get_logger
 from meteora.server.membership.joining import JoinFailureLog, cause_of
 
-EVENT = "can't join yet, trying on peer=peer:7000 cause="
+EVENT = "can't join yet, retrying peer=peer:7000 cause="
 
 
 def reported_at(attempts: dict[float, str], caplog: pytest.LogCaptureFixture) -> list[tuple[float, str]]:

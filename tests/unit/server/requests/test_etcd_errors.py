@@ -9,7 +9,7 @@ from meteora.server.requests.etcd_errors import status_of
 
 def test_read_without_an_answer_of_the_disk_is_a_time_out():
     status = (grpc.StatusCode.UNAVAILABLE, "etcdserver: request timed out")
-    assert status_of({}, NotRead("the disk has not answered in time")) == status
+    assert status_of({}, NotRead("the disk did not respond in time")) == status
 
 
 @pytest.mark.parametrize(
@@ -18,7 +18,7 @@ def test_read_without_an_answer_of_the_disk_is_a_time_out():
         ("no answer in time (the leader is node 2): try again", "request timed out"),
         ("no leader: a majority of the members can't be reached", "no leader"),
         ("the node is stopping: try another one", "no leader"),
-        ("another membership change is still under way", "another membership change is still under way"),
+        ("another membership change is still in progress", "another membership change is still in progress"),
     ],
 )
 def test_only_a_node_without_a_leader_says_no_leader(message, text):

@@ -104,7 +104,7 @@ def test_a_method_that_no_rule_names_is_served_to_nobody(tmp_path: Path, service
     async def run() -> None:
         async with running(tmp_path, Network()) as one:
             port = Port(one)
-            with pytest.raises(InvariantViolation, match="no rule says what"):
+            with pytest.raises(InvariantViolation, match="has no row in the method table"):
                 port.register(service, "Anything", refuse_to_serve)
             assert port.server._application.methods == {}
 
@@ -116,7 +116,7 @@ def test_no_answer_about_keys_without_asking_who_calls(tmp_path: Path, method: s
     async def run() -> None:
         async with running(tmp_path, Network()) as one:
             behaviour = Port(one).register("meteora.kv.KvService", method, answer)
-            with pytest.raises(InvariantViolation, match="without asking who calls"):
+            with pytest.raises(InvariantViolation, match="without identifying its caller"):
                 await behaviour(b"", Stranger())
 
     asyncio.run(run())

@@ -49,7 +49,7 @@ def test_plan(config, found, plan):
         (ALONE, Findings(replace(MEMBER, recovering=True), has_log=True), DataDirectoryError, "recover"),
         (ALONE, Findings(REMOVED), DataDirectoryError, "was removed"),
         (ALONE, Findings(old_data=".before-2026"), DataDirectoryError, "finish the restore"),
-        (ALONE, Findings(etcd_trace=".member"), DataDirectoryError, "data of etcd"),
+        (ALONE, Findings(etcd_trace=".member"), DataDirectoryError, "etcd data"),
         (replace(ALONE, learner=True), Findings(), ConfigurationError, "--learner"),
         (replace(EXISTING, address="n3"), Findings(), ConfigurationError, "lacks n3:7000"),
         (WITH_PEER, Findings(damage=DAMAGE, damaged_states=["x"] * MAX_DAMAGED_STATES), DataDirectoryError, "again"),

@@ -163,9 +163,9 @@ def test_node_waits_a_moment_for_a_silent_voter() -> None:
 @pytest.mark.parametrize(
     ("reply", "words"),
     [
-        (MeetReply(cluster_id=3), "did not begin with this data"),
-        (MeetReply(cluster_id=3, origin={"cluster_id": 9, "applied_index": 4, "revision": 4}), "did not begin"),
-        (MeetReply(cluster_id=3, origin={"cluster_id": 9, "revision": 5, "digests": {"keys": 1}}), "is damaged"),
+        (MeetReply(cluster_id=3), "was not created from this data"),
+        (MeetReply(cluster_id=3, origin={"cluster_id": 9, "applied_index": 4, "revision": 4}), "was not created"),
+        (MeetReply(cluster_id=3, origin={"cluster_id": 9, "revision": 5, "digests": {"keys": 1}}), "is corrupt"),
         (MeetReply(instance_id=8, standing={"report": {"member_id": 1}}), "two nodes have the data"),
     ],
 )

@@ -35,17 +35,17 @@ def with_user(name: bytes) -> bytes:
 
 
 DATABASES = {
-    "no majority decides": [GOOD, database_at(6, key=[put(3, b"a", b"bad"), put(4, b"b")])],
-    "member 3 has other users or roles": [GOOD, GOOD, with_user(b"u")],
+    "no version has a quorum": [GOOD, database_at(6, key=[put(3, b"a", b"bad"), put(4, b"b")])],
+    "member 3 has different users or roles": [GOOD, GOOD, with_user(b"u")],
     "different data: revision 3 at entry 5 and revision 2": [GOOD, database_at(6, key=KEYS[:1])],
     "different data: revision 3 at entry 5 and revision 3": [
         GOOD,
         database_at(6, key=[put(2, b"a"), KEYS[1], put(4, b"b")]),
     ],
-    "no majority of the voters could be compared": [GOOD, database_of(meta=COMPACTED, key=[KEYS[1], put(4, b"b")])],
+    "too few voters could be compared": [GOOD, database_of(meta=COMPACTED, key=[KEYS[1], put(4, b"b")])],
     "is not UTF-8": [with_user(b"\xff")],
     "etcd 3.99 wrote it": [database_of(meta=[(b"storageVersion", b"3.99.0")])],
-    "it is damaged": [GOOD, GOOD, database_at(5, key=[(revision_key(2), b"\xff")])],
+    "it is corrupt": [GOOD, GOOD, database_at(5, key=[(revision_key(2), b"\xff")])],
 }
 
 

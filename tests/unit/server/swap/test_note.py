@@ -18,7 +18,7 @@ def test_stored_note_opens(tmp_path: Path) -> None:
 
 def test_changed_note_is_refused(tmp_path: Path) -> None:
     (tmp_path / "swap").write_bytes(SAMPLE.replace(b"b:2380", b"c:2380"))
-    with pytest.raises(DataDirectoryError, match="swap is damaged"):
+    with pytest.raises(DataDirectoryError, match="swap is corrupt"):
         read_note(tmp_path)
 
 

@@ -170,8 +170,8 @@ def test_members_propose_grants_and_revocations_only():
     assert refusal(expire(1)) == "only a leader proposes EXPIRE_LEASES"
     assert refusal(record((1, 1))) == "only a leader proposes RECORD_REMAINING"
     assert refusal_of(encode_batch([grant(1)]), LEVEL_OF_REVISIONS - 1) == "only a leader proposes GRANT_LEASE"
-    assert refusal(grant(0)) == "lease 0 of 10 s can't be"
-    assert refusal(grant(1, MAX_TTL_SECONDS + 1)) == f"lease 1 of {MAX_TTL_SECONDS + 1} s can't be"
+    assert refusal(grant(0)) == "invalid lease grant: id 0, TTL 10 s"
+    assert refusal(grant(1, MAX_TTL_SECONDS + 1)) == f"invalid lease grant: id 1, TTL {MAX_TTL_SECONDS + 1} s"
 
 
 @pytest.mark.parametrize("decode", [decode_grant, decode_revocation, decode_decision])

@@ -36,5 +36,5 @@ def test_long_value_that_is_not_there_is_corruption() -> None:
     records = ChangingRecords(changes=0)
     get_many = records.get_many
     records.get_many = lambda keys: [None if value and value.isdigit() else value for value in get_many(keys)]
-    with pytest.raises(Corruption, match="a long value"):
+    with pytest.raises(Corruption, match="the large value"):
         values_of(records, [b"key"])

@@ -232,7 +232,9 @@ def delete(key: bytes) -> Callable[[WriteBatch], None]:
     ("change", "message"),
     [
         pytest.param(delete(entry_key(9)), "entry 9 is missing", id="an entry is missing"),
-        pytest.param(delete(entry_key(30)), "ends at 29, and not at 30", id="the last entry is missing"),
+        pytest.param(
+            delete(entry_key(30)), "ends at 29, but its latest write recorded 30", id="the last entry is missing"
+        ),
         pytest.param(put(entry_key(9), b"short"), "entry 9: .* shorter", id="an entry is short"),
         pytest.param(put(entry_key(9), ENTRIES[4].encode()), "entry 12@1 is where 9", id="an entry is misplaced"),
         pytest.param(put(entry_key(22), Entry(1, 22).encode()), "22@1 is where 22.* after term 4", id="a term falls"),

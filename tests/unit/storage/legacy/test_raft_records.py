@@ -110,7 +110,7 @@ def test_a_record_under_another_key_is_noticed() -> None:
 
 @pytest.mark.parametrize("key", [LOG_STATE_KEY, b"e1234567", b"e123456789"])
 def test_a_key_without_a_number_is_noticed(key: bytes) -> None:
-    with pytest.raises(MalformedRecord, match="not a key"):
+    with pytest.raises(MalformedRecord, match="not a valid raft log key"):
         key_number(key)
 
 

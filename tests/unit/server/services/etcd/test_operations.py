@@ -67,7 +67,7 @@ def test_id_of_another_pending_write_is_refused(tmp_path):
     async def run():
         async with transactions(tmp_path) as (_, transact):
             first = transact(PUT, **NAMED)
-            with pytest.raises(OutcomeUnknown, match="another write"):
+            with pytest.raises(OutcomeUnknown, match="a different write"):
                 await transact(READ_AND_PUT, **NAMED)
             await first
 
@@ -85,7 +85,7 @@ def test_id_of_a_write_to_another_node_is_refused(tmp_path):
             value = encode(alone(Put(b"a")))
             first = trio.leader.node.write(Command(CommandKind.TRANSACTION, 1, 1, 1, False, b"", value, True), soon())
             second = begin(node, "etcdserverpb.KV", KvService(node, 1, 1_024).Txn, READ_AND_PUT, **NAMED)
-            with pytest.raises(OutcomeUnknown, match="another write"):
+            with pytest.raises(OutcomeUnknown, match="a different write"):
                 await second
             await first
 

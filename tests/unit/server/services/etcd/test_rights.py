@@ -78,7 +78,7 @@ COMPARE = partial(read, request=rpc_pb2.TxnRequest(compare=[rpc_pb2.Compare(key=
 
 @pytest.mark.parametrize("way", [*WRITES, COMPARE])
 def test_waiting_write_shows_nothing_without_a_login(tmp_path, way):
-    with pytest.raises(OutcomeUnknown, match="lost the right"):
+    with pytest.raises(OutcomeUnknown, match="lost permission"):
         read_while_auth_is_enabled(tmp_path, way, is_committed=False)
 
 
