@@ -60,7 +60,7 @@ class HeldBytes:
         self._max_bytes = max_bytes
         self._clock = clock
         self.total = 0
-        self.evict = 0
+        self.evictions = 0
         """Number of evicted holders."""
         self._shares: dict[Holder, _Share] = {}
         """Held bytes per holder, in insertion order."""
@@ -112,7 +112,7 @@ class HeldBytes:
             # Dropping one holder may have dropped others.
             if holder in self._shares:
                 self.drop(holder)
-                self.evict += 1
+                self.evictions += 1
                 holder.evict()
 
     def _largest_first(self) -> list[Holder]:

@@ -268,7 +268,7 @@ class ServerConnection(Responder):
             self._taken = Taken(self._taken.now, *(self.acknowledged_and_written_bytes() or (0, 0)))
         for stream in streams:
             assert isinstance(stream, ServerStream)
-            self.held.evict += stream.sweep(self._taken, is_crowded=is_crowded)
+            self.held.evictions += stream.sweep(self._taken, is_crowded=is_crowded)
             self._is_active |= not stream.is_opened
 
     def is_idle_again(self) -> bool:

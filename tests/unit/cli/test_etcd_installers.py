@@ -132,7 +132,7 @@ def test_check_reports_settings_that_lose_data(
 
         def check(*command: str) -> tuple[int, list[str]]:
             status, out, _ = run("check-etcd", "-a", address, "--", *command)
-            return status, [line.split()[1] for line in out.decode().splitlines() if line.startswith("blocker: ")]
+            return status, [line.split()[1] for line in out.decode().splitlines() if line.startswith("obstacle: ")]
 
         assert check("etcd", "--enable-v2=false") == (0, [])
         assert check("etcd", "--enable-v2") == (1, ["--enable-v2"])

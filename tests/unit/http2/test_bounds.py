@@ -95,7 +95,7 @@ def test_up_to_the_bound_nobody_lets_go() -> None:
     story.held.hold(story.old, 60)
     story.now = 1000.0
     story.held.hold(story.young, MAX_BYTES - 60)
-    assert (story.held.total, story.held.evict, story.have_let_go) == (MAX_BYTES, 0, (False, False))
+    assert (story.held.total, story.held.evictions, story.have_let_go) == (MAX_BYTES, 0, (False, False))
 
 
 def test_who_has_been_held_for_long_makes_room_although_others_have_more() -> None:
@@ -104,7 +104,7 @@ def test_who_has_been_held_for_long_makes_room_although_others_have_more() -> No
     story.now = STALE_SECONDS + 1
     story.held.hold(story.young, 61)
     assert story.have_let_go == (True, False)
-    assert (story.held.total, story.held.evict) == (61, 1)
+    assert (story.held.total, story.held.evictions) == (61, 1)
 
 
 def test_if_nobody_has_been_held_for_long_the_one_with_most_makes_room() -> None:
@@ -113,7 +113,7 @@ def test_if_nobody_has_been_held_for_long_the_one_with_most_makes_room() -> None
     story.now = STALE_SECONDS - 1
     story.held.hold(story.young, 21)
     assert story.have_let_go == (True, False)
-    assert (story.held.total, story.held.evict) == (21, 1)
+    assert (story.held.total, story.held.evictions) == (21, 1)
 
 
 def test_who_wants_most_of_all_gets_nothing_and_costs_others_nothing() -> None:
@@ -186,7 +186,7 @@ def test_who_takes_others_along_makes_room_with_them() -> None:
     story.held.hold(connection, 30)
     story.held.hold(story.young, 25)
     assert (connection.has_let_go, stream.has_let_go) == (True, False)
-    assert (story.held.total, story.held.evict) == (25, 1)
+    assert (story.held.total, story.held.evictions) == (25, 1)
 
 
 def test_who_says_why_it_lets_go_does_not_make_others_let_go_within_that() -> None:
@@ -357,7 +357,7 @@ def test_where_others_are_turned_away_a_request_that_comes_no_further_is_refused
             assert (await honest.expect(HEADERS, 1)).payload == REFUSED
             endpoint._sweep(loop)
             assert (await slow.expect(HEADERS, 1)).payload == REFUSED
-            assert (endpoint.requests, endpoint.held.evict) == ([1, 0], 1)
+            assert (endpoint.requests, endpoint.held.evictions) == ([1, 0], 1)
             honest.send(request_frames(3, b"body"))
             assert await honest.response(3) == b"body"
 
@@ -406,7 +406,7 @@ def test_where_others_are_turned_away_an_answer_that_is_not_read_is_given_up() -
             assert (await honest.expect(HEADERS, 1)).payload == REFUSED
             endpoint._sweep(loop)
             assert (await deaf.expect(RST_STREAM, 1)).code == ErrorCode.INTERNAL_ERROR
-            assert (endpoint.requests, endpoint.held.evict) == ([1, 0], 1)
+            assert (endpoint.requests, endpoint.held.evictions) == ([1, 0], 1)
             honest.send(request_frames(3, b"body"))
             assert await honest.response(3) == b"body"
 
@@ -486,7 +486,7 @@ def test_where_others_are_turned_away_what_is_being_served_is_not_given_up() -> 
             for _ in range(3):
                 endpoint.refused_requests += 1
                 endpoint._sweep(asyncio.get_running_loop())
-            assert (endpoint.requests, endpoint.held.evict) == ([2, 0], 0)
+            assert (endpoint.requests, endpoint.held.evictions) == ([2, 0], 0)
 
     run(story())
 
@@ -656,7 +656,7 @@ def test_a_client_with_too_much_of_half_bodies_is_refused_and_others_are_served(
             honest.send(request_frames(1, b"body"))
             assert await honest.response(1) == b"body"
             assert application.refused == ["this node's client buffers are full: try again later"]
-            assert endpoint.held.evict == 1
+            assert endpoint.held.evictions == 1
 
     run(story())
 
@@ -738,7 +738,7 @@ def test_frames_that_are_not_whole_count() -> None:
             peers = [await stack.enter_async_context(peer_of(port)) for _ in range(4)]
             for peer in peers:
                 peer.send(head_of(1), frame(DATA, 0, 1, bytes(WHOLE_BYTES))[:-1])
-            await until(lambda: endpoint.held.evict == 2)
+            await until(lambda: endpoint.held.evictions == 2)
             assert endpoint.held.total <= 3 * MAX_FRAME_BYTES
 
     run(story())

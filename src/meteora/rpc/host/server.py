@@ -150,7 +150,7 @@ class RpcServer:
             held_bytes=endpoint.held.total,
             refused_connections=endpoint.refused_connections,
             refused_requests=endpoint.refused_requests,
-            given_up=endpoint.held.evict,
+            given_up=endpoint.held.evictions,
         )
 
     def bind(self) -> None:
