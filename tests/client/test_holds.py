@@ -408,19 +408,19 @@ def test_loss_of_an_acquired_lock_is_logged_once(run, caplog):
     async def scenario(client):
         lock = await client.lock("logged").acquire()
         await client.delete(lock.key)
-        while "a lock is lost" not in caplog.text:
+        while "lock was lost" not in caplog.text:
             await asyncio.sleep(0.01)
         with pytest.raises(LockLost):
             await lock.release()
 
     run(scenario)
-    assert caplog.text.count("a lock is lost") == 1
+    assert caplog.text.count("lock was lost") == 1
 
 
 def test_loss_of_a_threads_acquired_lock_is_logged(client, caplog):
     lock = client.lock("logged for a thread").acquire()
     client.delete(lock.key)
-    wait_until(lambda: "a lock is lost" in caplog.text)
+    wait_until(lambda: "lock was lost" in caplog.text)
 
 
 @pytest.mark.parametrize("closer", ["block", "another task"])

@@ -221,7 +221,7 @@ def test_job_that_was_put_again_stores_no_result(run):
         await client.put("replaced/1", "first")
         async with client.take("replaced/") as job:
             await client.put("replaced/1", "second")
-            with pytest.raises(LockLost, match="put again"):
+            with pytest.raises(LockLost, match="overwritten"):
                 await job.transaction(Put("replaced-result", ""), Delete(job.item.key))
         assert (await client.get("replaced-result"), await drain(client, "replaced/")) == (None, ["second"])
 

@@ -134,7 +134,7 @@ def test_read_after_the_block_warns_at_the_line_of_the_program(client, kind):
     with getattr(client, kind)("ended/", parse=dict) as source:
         pass
     for read in (len, lambda each: each.get("a"), lambda each: each.settings):
-        with pytest.warns(RuntimeWarning, match="block .* has ended") as caught:
+        with pytest.warns(RuntimeWarning, match="block has ended") as caught:
             read(source)
         assert caught[0].filename == __file__
 

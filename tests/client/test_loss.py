@@ -11,7 +11,7 @@ from meteora.pb.etcd import rpc_pb2
 from tests.client.conftest import PATIENT_SECONDS
 from tests.polling import wait_until
 
-WARNING = "block still runs after losing its lease"
+WARNING = "block is still running after losing its lease"
 
 BLOCKS = {
     "lease": lambda client, _: client.lease(),

@@ -145,7 +145,7 @@ def test_metrics_are_those_of_the_node(secure: ServedNode) -> None:
     ],
 )
 def test_there_is_no_page_and_no_call_in_json(secure: ServedNode, method: str, path: str) -> None:
-    assert ask(secure, method, path) == (404, "there is no such page\n")
+    assert ask(secure, method, path) == (404, "page not found\n")
 
 
 def test_there_is_no_grpc(secure: ServedNode) -> None:

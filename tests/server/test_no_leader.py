@@ -34,7 +34,7 @@ def test_a_read_is_not_answered_from_what_is_there(leaderless: ServedNode) -> No
     assert leaderless.status().applied_index > 0
     assert refusal_of(lambda: leaderless.get(b"key")) == (
         grpc.StatusCode.UNAVAILABLE,
-        f"{NO_LEADER}: the read was not answered, try again",
+        f"{NO_LEADER}: the read did not complete, try again",
         "not-applied",
     )
 

@@ -60,7 +60,7 @@ def test_requests_that_a_stopping_node_can_not_finish_are_told_what_became_of_th
     )
     assert refusal_of(reading.result) == (
         unavailable,
-        "the node is stopping: the read was not answered, try again",
+        "the node is stopping: the read did not complete, try again",
         "not-applied",
     )
 

@@ -10,7 +10,7 @@ from tests.simulation.test_clients import TTL, suspend, world
 
 __all__ = ["world"]
 
-WARNING = "block still runs after losing its lease"
+WARNING = "block is still running after losing its lease"
 
 
 async def swallow(cancellations):

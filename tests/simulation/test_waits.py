@@ -178,7 +178,7 @@ def test_lock_is_not_applied_if_a_known_cluster_is_gone(world):
     async def use(client):
         await client.entry("any")
         world.cut_off(process)
-        with pytest.raises(NotApplied, match="lock gone was not taken"):
+        with pytest.raises(NotApplied, match="lock gone was not acquired"):
             await client.lock("gone").acquire()
 
     world.tell(world.run(use, process))

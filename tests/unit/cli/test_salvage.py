@@ -185,7 +185,7 @@ def test_state_without_a_log_is_read(run: Run, root: Path, name: str) -> None:
     (root / "kv").rename(root / name)
     (root / "kv-10").mkdir()  # The installation of a snapshot was interrupted.
     keys, err = salvage(run, root)
-    assert (keys, "the raft log is gone" in err) == ("ab", True)
+    assert (keys, "the raft log is missing" in err) == ("ab", True)
 
 
 @pytest.mark.parametrize("place", ["in place", "set aside", "by its own path"])

@@ -49,7 +49,7 @@ def test_preferred_endpoint_has_the_scheme_of_the_others(endpoints: str, prefer:
 
 
 def test_an_endpoint_in_the_clear_contradicts_a_configuration() -> None:
-    with pytest.raises(ConfigurationError, match="begins with http://, which excludes TLS"):
+    with pytest.raises(ConfigurationError, match="begins with http://, but TLS is configured"):
         target_of("http://a:1", TlsConfig())
 
 
@@ -61,9 +61,9 @@ def test_what_is_no_endpoint_is_refused(endpoints: str) -> None:
 
 def test_half_a_pair_is_refused(authority: Authority) -> None:
     pair = authority.issue("client")
-    with pytest.raises(ConfigurationError, match="a client's certificate is given without its key"):
+    with pytest.raises(ConfigurationError, match="a client certificate was specified without its key"):
         target_of("a:1", TlsConfig(cert_file=pair.cert))
-    with pytest.raises(ConfigurationError, match="a client's key is given without its certificate"):
+    with pytest.raises(ConfigurationError, match="a client key was specified without its certificate"):
         target_of("a:1", TlsConfig(key_file=pair.key))
 
 

@@ -285,7 +285,7 @@ def test_without_a_leader_a_read_is_answered_by_its_deadline(tmp_path: Path) -> 
         error = await error_of(one.node.get(b"k", soon(0.05)))
         assert isinstance(error, NotApplied)
         assert (
-            str(error) == "no leader: a majority of the members can't be reached: the read was not answered, try again"
+            str(error) == "no leader: a majority of the members can't be reached: the read did not complete, try again"
         )
 
     leaderless(tmp_path, story)

@@ -126,7 +126,7 @@ def test_verify_notices_a_foreign_state(mixed):
     damages = []
     verify(mixed, damages.append)
     assert [damage.split(": ")[:2] for damage in damages] == [
-        [str(current_state_path(mixed)), "this state does not belong to the log beside it"]
+        [str(current_state_path(mixed)), "this state does not belong to the log"]
     ]
 
 

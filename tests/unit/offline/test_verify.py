@@ -189,7 +189,9 @@ def test_a_damaged_identity_does_not_keep_the_rest_from_being_read(root: Path) -
     assert (found.entries, found.keys, len(damages), "identity file is corrupt" in damages[0]) == (7, 6, 1, True)
 
 
-@pytest.mark.parametrize(("name", "what"), [("raft", "raft: the raft log is gone"), ("kv", "kv: the state is missing")])
+@pytest.mark.parametrize(
+    ("name", "what"), [("raft", "raft: the raft log is missing"), ("kv", "kv: the state is missing")]
+)
 def test_what_is_gone_is_told(root: Path, name: str, what: str) -> None:
     (root / name).rename(root / "elsewhere")
     assert what in told(root)
@@ -223,13 +225,13 @@ def test_earlier_log_that_is_whole_is_counted(earlier_root: Path) -> None:
     ("change", "what"),
     [
         (lambda batch: batch.put(entry_key(3), put(3).encode()[:-1] + b"!"), "raft: entry 3: entry 3@1: checksum"),
-        (lambda batch: batch.put(entry_key(3), put(4).encode()), "raft: entry 3: entry 4@1 is in its place"),
+        (lambda batch: batch.put(entry_key(3), put(4).encode()), "raft: entry 3: found entry 4@1 instead"),
         (
             lambda batch: batch.delete(entry_key(3)),
             "raft: entry 2 is followed by entry 4: the entries in between are missing",
         ),
         (lambda batch: batch.delete(entry_key(7)), "raft: the log ends at 6, but its latest write recorded 7"),
-        (lambda batch: batch.put(entry_key(6), Entry(1, 6).encode()), "raft: entry 6: its term is 1, after 2"),
+        (lambda batch: batch.put(entry_key(6), Entry(1, 6).encode()), "raft: entry 6: the term decreases from 2 to 1"),
         (lambda batch: batch.put(LOG_STATE_KEY, b"?"), "raft: the record under b'h' fails its checksum"),
         (lambda batch: batch.put(term_run_key(2), b"?"), "fails its checksum"),
         (lambda batch: batch.put(b"x", b""), "raft: key b'x': no release writes this key"),
@@ -256,8 +258,8 @@ def test_damage_of_an_earlier_log_is_told_with_its_place(earlier_root: Path, cha
     ("state", "entries", "what"),
     [
         (LogState(7, STATE), [put(7).encode()[:-1]], "raft: write 2: entry 7@2: checksum"),
-        (LogState(9, STATE), [put(9).encode()], "raft: entry 8 is missing: the log has 8 from 1 to 9"),
-        (LogState(8, STATE), [Entry(1, 8).encode()], "raft: entry 8: its term is 1, after 2"),
+        (LogState(9, STATE), [put(9).encode()], "raft: entry 8 is missing: the log has only 8 entries from 1 to 9"),
+        (LogState(8, STATE), [Entry(1, 8).encode()], "raft: entry 8: the term decreases from 2 to 1"),
         (LogState(7, HardState(2, 1, 9)), [], "raft: entry 9 was committed, but the log ends at 7"),
         (LogState(7, HardState(1, 1, 7)), [], "raft: the log ends in term 2, but the current term is 1"),
     ],

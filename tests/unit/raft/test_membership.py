@@ -143,7 +143,7 @@ def test_a_joint_configuration_can_not_be_entered_without_voters(change: str) ->
 
 @pytest.mark.parametrize("change", ["", "+12", "-1"])
 def test_a_joint_configuration_can_not_be_entered_twice(change: str) -> None:
-    with pytest.raises(InvalidConfChange, match="joint configuration already"):
+    with pytest.raises(InvalidConfChange, match="already in a joint configuration"):
         joint(joint(Configuration.of({1, 2}), "+3"), change)
 
 

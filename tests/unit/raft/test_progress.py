@@ -34,7 +34,7 @@ def test_a_window_is_full_at_its_bytes_and_the_last_message_may_overshoot() -> N
 def test_nothing_is_added_to_a_full_window() -> None:
     inflights = window(max_messages=1)
     inflights.add(1, 1)
-    with pytest.raises(InvariantViolation, match="beyond the window"):
+    with pytest.raises(InvariantViolation, match="window is full"):
         inflights.add(2, 1)
 
 

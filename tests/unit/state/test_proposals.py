@@ -34,12 +34,12 @@ def test_puts_and_deletes_may_be_proposed_at_any_level(level: int) -> None:
 
 def test_users_may_be_changed_at_the_level_that_has_them() -> None:
     assert refusal(put(b"a", b"1"), change_users(CHANGE.encode())) == ""
-    assert refusal(change_users(CHANGE.encode()), level=0) == "CHANGE_USERS at feature level 0"
+    assert refusal(change_users(CHANGE.encode()), level=0) == "CHANGE_USERS is not supported at feature level 0"
 
 
 @pytest.mark.parametrize("level", [0, 1, 255])
 def test_only_a_leader_raises_the_level(level: int) -> None:
-    assert refusal(put(b"a", b"1"), raise_level(level)) == "only a leader proposes RAISE_LEVEL"
+    assert refusal(put(b"a", b"1"), raise_level(level)) == "a follower can't propose RAISE_LEVEL"
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,7 @@ def test_a_change_of_users_with_more_in_it_than_is_taken_is_refused(what: str) -
 
 
 def test_transaction_that_changes_a_key_twice_is_refused() -> None:
-    for deleted, why in ((Delete(b"b", b"c"), ""), (Delete(b"a", b"b"), "a transaction that changes a key twice")):
+    for deleted, why in ((Delete(b"b", b"c"), ""), (Delete(b"a", b"b"), "a transaction changes a key twice")):
         value = encode(Transaction((), (Put(b"a"), deleted), ()))
         command = Command(CommandKind.RANGE_TRANSACTION, 1, 1, 1, False, b"", value)
         assert refusal(command, level=LEVEL_OF_REVISIONS) == why
@@ -118,7 +118,7 @@ def test_compare_of_a_last_change_needs_level_and_entry() -> None:
 
 
 def test_a_batch_without_commands_is_refused() -> None:
-    assert refusal() == "a batch without commands"
+    assert refusal() == "the batch has no commands"
 
 
 def test_the_longest_write_may_be_proposed_and_nothing_that_is_longer() -> None:

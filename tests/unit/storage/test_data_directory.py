@@ -120,9 +120,9 @@ def test_what_cannot_be_is_a_bug(tmp_path: Path) -> None:
             directory.create_identity(1, 0)
         directory.create_identity(1, 77)
         directory.set_cluster(88)
-        with pytest.raises(InvariantViolation, match="has an identity already"):
+        with pytest.raises(InvariantViolation, match="already has an identity"):
             directory.create_identity(1, 78)
-        with pytest.raises(InvariantViolation, match="has a cluster already"):
+        with pytest.raises(InvariantViolation, match="already has a cluster"):
             directory.set_cluster(89)
         with pytest.raises(InvariantViolation, match="does not belong to a removed node"):
             directory.set_aside(NOW)
@@ -135,7 +135,7 @@ def test_a_directory_in_use_is_refused_with_who_uses_it(tmp_path: Path) -> None:
     with opened(tmp_path):
         message = refusal(tmp_path)
     assert message == (
-        f"data directory {tmp_path} is in use by another process (pid {os.getpid()}): stop that one, or choose another "
+        f"data directory {tmp_path} is in use by another process (pid {os.getpid()}): stop that process, or choose another "
         "directory with -d"
     )
 
@@ -238,7 +238,7 @@ def test_a_lock_that_cannot_be_written_is_refused(tmp_path: Path, monkeypatch: p
 def test_a_directory_of_another_node_is_refused(tmp_path: Path) -> None:
     member(tmp_path, node_id=2)
     assert refusal(tmp_path, node_id=1) == (
-        f"data directory {tmp_path} belongs to node 2, and this is node 1: start it with -i 2, or choose another "
+        f"data directory {tmp_path} belongs to node 2, but this is node 1: start it with -i 2, or choose another "
         "directory with -d"
     )
 
@@ -271,7 +271,7 @@ def write_identity(path: Path, fields: dict[str, object]) -> None:
 def test_a_newer_format_is_refused(tmp_path: Path) -> None:
     write_identity(tmp_path, {"format_version": 4, "node": {"id": 1}})
     assert refusal(tmp_path) == (
-        f"data directory {tmp_path} has format 4, and this release knows formats up to 3: start it with the newer "
+        f"data directory {tmp_path} has format 4, but this release supports formats up to 3: start it with the newer "
         "release that wrote it"
     )
 

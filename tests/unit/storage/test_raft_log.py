@@ -208,8 +208,8 @@ def test_a_fetch_that_is_asked_for_during_an_append_sees_the_log_after_it(log: R
 @pytest.mark.parametrize(
     ("entries", "state", "message"),
     [
-        pytest.param(entries_of(7, 7, term=2), HardState(2), "a gap: entry 7 after 5", id="gap"),
-        pytest.param(entries_of(6, 6, 2) + entries_of(8, 8, 2), HardState(2), "entry 8 where 7", id="gap inside"),
+        pytest.param(entries_of(7, 7, term=2), HardState(2), "log gap: entry 7 after 5", id="gap"),
+        pytest.param(entries_of(6, 6, 2) + entries_of(8, 8, 2), HardState(2), "entry 8, expected 7", id="gap inside"),
         pytest.param(
             entries_of(6, 6, term=1), HardState(2), "entry 6@1 must have a term between 2 and", id="falling term"
         ),

@@ -175,7 +175,7 @@ def test_what_is_no_manifest_is_refused(encoded: bytes) -> None:
 
 
 def test_a_manifest_of_a_newer_release_is_refused_with_the_way_out() -> None:
-    with pytest.raises(SnapshotDamaged, match="has format 2, and this release knows 1: update this node"):
+    with pytest.raises(SnapshotDamaged, match="has format 2, but this release supports format 1: upgrade this node"):
         decode_manifest(changed(format_version=2))
 
 

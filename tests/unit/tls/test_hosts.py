@@ -124,7 +124,7 @@ def test_peer_at_another_host_is_refused(authority: Authority, hosts: str) -> No
     async def story() -> None:
         async with serving(authority.files("server"), checks_host=True) as server:
             refusal = await refusal_of(server.port, outgoing(authority.files("client", *hosts.split())))
-            assert "this certificate comes from 127.0.0.1" in refusal
+            assert "this certificate was presented by 127.0.0.1" in refusal
 
     asyncio.run(story())
 

@@ -216,7 +216,7 @@ def test_a_batch_with_a_corrupt_entry_is_dropped_whole_and_ends_the_stream(caplo
             [peer_pb2.EntryPart(data=bytes(30), is_last=True)], "corrupt chunked entry: entry 0@0", id="damaged"
         ),
         pytest.param([peer_pb2.EntryPart(data=bytes(30))], "missing one of its entries", id="not all"),
-        pytest.param([peer_pb2.EntryPart(data=bytes(30))] * 4, "a message with more than 100 bytes", id="too long"),
+        pytest.param([peer_pb2.EntryPart(data=bytes(30))] * 4, "a message exceeds 100 bytes", id="too long"),
     ],
 )
 def test_an_entry_whose_parts_make_no_sense_ends_the_stream(

@@ -150,7 +150,7 @@ class Administration:
         return activity_of(request, answers, calls.routes.members, limit)
 
     # Users and roles. With auth enabled, all methods except `users_status` require the root role, but users may read
-    # their own account and roles. A malformed request raises `ChangeRefused`.
+    # their own account and roles. A rejected change raises `ChangeRefused`, and a malformed request `InvalidRequest`.
 
     def users_status(self) -> UsersStatus:
         """Return whether auth is enabled, and the auth revision."""

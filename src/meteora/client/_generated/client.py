@@ -156,7 +156,7 @@ class Client(Reader, Writer, History, Coordination, Administration):
         - `if_revision`: write only if the key is at this revision. Raises `Conflict` otherwise.
         - `if_absent`: write only if the key does not exist. Raises `Conflict` otherwise.
         - `lease`: attach the key to this lease. A put without a lease detaches the key from its previous lease.
-        - `ttl_seconds`: expire the key after this time. Expiry is never early, and up to 2 s or 1/16 of the TTL late.
+        - `ttl_seconds`: expire the key after this time, never earlier. Rounding adds up to 2 s or 1/16 of the TTL.
 
         A put without these options works with every release. It returns 0 if the cluster does not support revisions, or
         if a retry can't recover the original result: after 500 later writes by this client, or on a node older than

@@ -23,8 +23,8 @@ class FencedWriter(Writer):
         self.key = key or queue_key(name, lease_id)
         """The holder's key in the lock's queue."""
         self.fence = fence
-        """The fencing token, which is higher than that of every earlier holder. An external resource can reject tokens
-        lower than the highest it has seen.
+        """The fencing token. For an exclusive lock, it is higher than that of every earlier holder, so an external
+        resource can reject tokens lower than the highest it has seen.
         """
         self._home = OwnerProcess()
 
@@ -39,7 +39,9 @@ class FencedWriter(Writer):
             raise LockLost(f"lock {self.name} is lost: {FORKED}", self.lease_id)
         queue = as_bytes(f"{self.name}/")
         if any(as_bytes(write.key).startswith(queue) for write in checked_writes(writes)):
-            raise ValueError(printable(f"keys under {self.name}/ are the queue of lock {self.name}: write elsewhere"))
+            raise ValueError(
+                printable(f"keys under {self.name}/ are the queue of lock {self.name}: use a different prefix")
+            )
         try:
             return super()._commit(writes, [self.held, *when])
         except Conflict as conflict:

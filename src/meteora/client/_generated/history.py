@@ -93,7 +93,7 @@ class History:
         write, possibly another client's.
         """
         if skip_changed and plan.prefix is not None:
-            raise ValueError("skip_changed is for one revision: a prefix plan reverts all newer changes")
+            raise ValueError("skip_changed requires a single-revision plan: a prefix plan reverts all newer changes")
         changed = [step.key for step in plan.steps if step.action == "changed"]
         if changed and not skip_changed:
             raise UndoConflict(changed, plan.to_revision + 1)

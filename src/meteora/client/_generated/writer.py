@@ -43,7 +43,7 @@ MAX_PAUSE_SECONDS: Final = 2.0
 MAX_CONFLICTS: Final = 500
 """Conflict count at which an update fails, once its timeout has passed. 100 contending clients stay far below it."""
 MAX_SLOW_CONFLICTS: Final = 30
-"""The conflict limit for an update whose `change` calls alone exceed the timeout. It can't beat a faster writer."""
+"""The lower conflict limit once `change` calls alone have used up the timeout. Faster writers starve such an update."""
 LEASE_ATTEMPTS: Final = 3
 """Maximum number of leases that a put with a TTL tries. A lease may expire before the put arrives."""
 
@@ -91,7 +91,7 @@ class Writer:
         - `ttl_seconds`: expire the key after this time, never earlier.
         """
         if if_absent and if_revision is not None:
-            raise ValueError("a key that is absent has no revision: give if_absent or if_revision")
+            raise ValueError("if_absent and if_revision are mutually exclusive")
         put = Put(key, value, lease, ttl_seconds=ttl_seconds)
         return self.transaction(put, when=_at(key, 0 if if_absent else if_revision))
 
@@ -143,7 +143,7 @@ class Writer:
                 return revision, leases
             for ttl, lease in leases.items():
                 self._calls.shared_leases.drop(ttl + extra_seconds, lease)
-        raise NotApplied(f"nothing was done: {LEASE_ATTEMPTS} leases were unusable before the put arrived")
+        raise NotApplied(f"nothing was done: the put's lease was lost or inaccessible in all {LEASE_ATTEMPTS} attempts")
 
     def _shared_lease(self, ttl_seconds: float) -> SharedLease:
         calls, seconds = self._calls, lease_seconds(ttl_seconds)

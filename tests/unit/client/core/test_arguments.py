@@ -50,5 +50,5 @@ def test_error_names_argument_of_wrong_type(call, message):
 
 @pytest.mark.parametrize("make", [Client, AsyncClient])
 def test_lock_without_a_block_warns(make):
-    with pytest.warns(ResourceWarning, match="lock printer was never taken"):
+    with pytest.warns(ResourceWarning, match="lock printer was never acquired"):
         make().lock("printer")

@@ -57,7 +57,7 @@ def test_future_is_rejected():
 
 @pytest.mark.parametrize("at", ["2025-10-26 02:30", "2025-03-30 02:30"], ids=["repeated", "skipped"])
 def test_time_within_a_change_of_the_clocks_needs_its_zone(at):
-    with pytest.raises(ConfigurationError, match=r"the clocks changed.*\+02:00"):
+    with pytest.raises(ConfigurationError, match=r"a clock change.*\+02:00"):
         past_time(at, NOW)
 
 

@@ -443,7 +443,7 @@ def test_request_waits_for_revisions_that_are_about_to_begin() -> None:
     operation = read_entry(routes())
     probe(operation, 1, 2)
     assert operation.next_attempt(0.0).is_probe
-    assert "the cluster has no revisions yet" in str(final_error(operation))
+    assert "the cluster does not support revisions yet" in str(final_error(operation))
 
 
 def ask(attempts: StreamAttempts, failure: Failure, asked: list[str]) -> None:

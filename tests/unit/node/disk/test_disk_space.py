@@ -176,7 +176,7 @@ def test_the_refusal_names_the_member_the_numbers_and_the_option() -> None:
     assert monitor.refusal.startswith("node 1 stores 11.0 MiB, and its quota is 10.0 MiB: ")
     assert "--quota-bytes" in monitor.refusal
     assert monitor.refusal.endswith("(2 nodes have an alarm)")
-    assert monitor.alarms[1].message.startswith("the disk of node 1 has 4.0 MiB free, and 5.0 MiB have to stay free")
+    assert monitor.alarms[1].message.startswith("the disk of node 1 has 4.0 MiB free, and the minimum is 5.0 MiB")
 
 
 def test_there_is_no_refusal_where_there_is_room() -> None:

@@ -280,7 +280,7 @@ def test_that_of_an_earlier_leader_is_not_received_beside_that_of_a_later_one(tm
         encoded, disk = (await manifest_of(one)).encode(), DiskThread("in")
         snapshots = IncomingSnapshots(tmp_path, disk)
         first = snapshots.open(2, 8, encoded, 0, nobody)
-        with pytest.raises(SnapshotUnwanted, match="another snapshot is being received here"):
+        with pytest.raises(SnapshotUnwanted, match="another snapshot is already being received"):
             snapshots.open(3, 7, encoded, 0, nobody)
         first.close()
         snapshots.open(3, 7, encoded, 0, nobody)
@@ -316,7 +316,7 @@ def test_one_that_stands_still_gives_way_to_another_one(tmp_path: Path, sender: 
             await later.finish()
             assert received == [source.manifest]
             # A complete snapshot is not replaced by another one.
-            with pytest.raises(SnapshotUnwanted, match="another snapshot is being received here"):
+            with pytest.raises(SnapshotUnwanted, match="another snapshot is already being received"):
                 snapshots.open(2, 9, outgoing.manifest, 0, nobody)
         disk.close()
 

@@ -47,7 +47,7 @@ def test_what_exceeds_the_bound_is_dropped_until_what_waits_is_taken(monkeypatch
     ("refused", "reason"),
     [
         (proposal(b"garbage"), "written by another release"),
-        (proposal(batch(), kind=EntryKind.CONF_CHANGE), "only a leader proposes a CONF_CHANGE"),
+        (proposal(batch(), kind=EntryKind.CONF_CHANGE), "a follower can't propose CONF_CHANGE"),
     ],
 )
 def test_what_can_not_be_applied_is_dropped_and_told(

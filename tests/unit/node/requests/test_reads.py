@@ -200,7 +200,7 @@ def test_a_read_that_is_not_answered_in_time_was_certainly_not_done() -> None:
         result = rounds.add(b"a", DEADLINE)
         rounds.expire(DEADLINE, "no leader")
         assert isinstance(error := result.exception(), NotApplied)
-        assert str(error) == "no leader: the read was not answered, try again"
+        assert str(error) == "no leader: the read did not complete, try again"
 
     with_rounds(story)
 
@@ -261,7 +261,7 @@ def test_reads_are_bounded_wherever_they_are(monkeypatch: pytest.MonkeyPatch) ->
 
     def story(rounds: ReadRounds) -> None:
         in_each_stage(rounds, DEADLINE)
-        with pytest.raises(Overloaded, match="4 reads are pending already: try again later"):
+        with pytest.raises(Overloaded, match="4 reads are already pending: try again later"):
             rounds.add(b"d", DEADLINE)
 
     with_rounds(story)

@@ -250,7 +250,7 @@ def test_the_outcome_of_a_write_that_was_handed_on_is_unknown() -> None:
         writes.expire(DEADLINE, "no answer in time")
         assert isinstance(error := result.exception(), OutcomeUnknown)
         assert str(error) == (
-            "no answer in time: the write may have been applied, or may yet be; a retry with its request id is safe"
+            "no answer in time: the write may have been applied, or may be applied later; a retry with its request id is safe"
         )
 
     with_writes(story)
@@ -312,7 +312,7 @@ def test_the_number_of_pending_writes_is_bounded_even_if_they_are_handed_on() ->
         for sequence in range(1, MAX_PENDING_WRITES + 1):
             writes.add(put(sequence), DEADLINE)
         batch(writes, 1.0)
-        with pytest.raises(Overloaded, match=f"^{MAX_PENDING_WRITES} writes of .* are pending already"):
+        with pytest.raises(Overloaded, match=f"^{MAX_PENDING_WRITES} writes of .* are already pending"):
             writes.add(put(MAX_PENDING_WRITES + 1), DEADLINE)
 
     with_writes(story)
@@ -322,7 +322,7 @@ def test_the_bytes_of_pending_writes_are_bounded() -> None:
     def story(writes: PendingWrites) -> None:
         overhead_bytes = COMMAND_OVERHEAD_BYTES + len(b"k")
         writes.add(put(1, bytes(MAX_PENDING_BYTES - overhead_bytes)), DEADLINE)
-        with pytest.raises(Overloaded, match=f"1 writes of {MAX_PENDING_BYTES} bytes are pending already"):
+        with pytest.raises(Overloaded, match=f"1 writes of {MAX_PENDING_BYTES} bytes are already pending"):
             writes.add(put(2, b""), DEADLINE)
 
     with_writes(story)

@@ -166,10 +166,10 @@ def test_members_propose_grants_and_revocations_only():
 
     assert refusal(grant(1), put(b"a", 1)) == ""
     assert refusal(revoke(1)) == ""
-    assert refusal(revoke(1), put(b"a")) == "REVOKE_LEASE with other commands in one entry"
-    assert refusal(expire(1)) == "only a leader proposes EXPIRE_LEASES"
-    assert refusal(record((1, 1))) == "only a leader proposes RECORD_REMAINING"
-    assert refusal_of(encode_batch([grant(1)]), LEVEL_OF_REVISIONS - 1) == "only a leader proposes GRANT_LEASE"
+    assert refusal(revoke(1), put(b"a")) == "REVOKE_LEASE must be the only command in its entry"
+    assert refusal(expire(1)) == "a follower can't propose EXPIRE_LEASES"
+    assert refusal(record((1, 1))) == "a follower can't propose RECORD_REMAINING"
+    assert refusal_of(encode_batch([grant(1)]), LEVEL_OF_REVISIONS - 1) == "a follower can't propose GRANT_LEASE"
     assert refusal(grant(0)) == "invalid lease grant: id 0, TTL 10 s"
     assert refusal(grant(1, MAX_TTL_SECONDS + 1)) == f"invalid lease grant: id 1, TTL {MAX_TTL_SECONDS + 1} s"
 

@@ -236,9 +236,9 @@ def delete(key: bytes) -> Callable[[WriteBatch], None]:
             delete(entry_key(30)), "ends at 29, but its latest write recorded 30", id="the last entry is missing"
         ),
         pytest.param(put(entry_key(9), b"short"), "entry 9: .* shorter", id="an entry is short"),
-        pytest.param(put(entry_key(9), ENTRIES[4].encode()), "entry 12@1 is where 9", id="an entry is misplaced"),
-        pytest.param(put(entry_key(22), Entry(1, 22).encode()), "22@1 is where 22.* after term 4", id="a term falls"),
-        pytest.param(put(entry_key(30), Entry(6, 30).encode()), "30@6 is where 30", id="an entry of the future"),
+        pytest.param(put(entry_key(9), ENTRIES[4].encode()), "12@1, expected index 9", id="an entry is misplaced"),
+        pytest.param(put(entry_key(22), Entry(1, 22).encode()), "22@1, .*index 22.* at least 4", id="a term falls"),
+        pytest.param(put(entry_key(30), Entry(6, 30).encode()), "30@6, expected index 30", id="an entry of the future"),
         pytest.param(delete(LOG_STATE_KEY), "only 0 are readable", id="the log state is missing"),
         pytest.param(put(LOG_STATE_KEY, b"short"), "checksum", id="the log state is short"),
         pytest.param(
@@ -299,5 +299,5 @@ def test_remains_of_the_old_database_are_not_moved_back(root: Path, tmp_path: Pa
 def test_directory_of_a_later_format_is_refused(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     migrated(root)
     monkeypatch.setattr("meteora.storage.identity.FORMAT_VERSION", 2)
-    with pytest.raises(DataDirectoryError, match="has format 3, and this release knows formats up to 2"), held(root):
+    with pytest.raises(DataDirectoryError, match="has format 3, but this release supports formats up to 2"), held(root):
         pass
