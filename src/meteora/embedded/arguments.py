@@ -50,7 +50,7 @@ def differences(ours: Mapping[str, str], theirs: Mapping[str, str]) -> list[str]
         here, there = (side.get(key, defaults.get(key, "not set")) for side in (ours, theirs))
         if here != there:
             name = key.replace("-", "_")
-            found.append(f"{name} is {there} there and {here} here")
+            found.append(f"{name} is {there} for the running node but {here} here")
     return found
 
 

@@ -191,7 +191,7 @@ class Administration:
             if root is None or not has_user or ROOT not in root.roles:
                 raise UsersChangeRefused(
                     Obstacle.ROOT_LACKS_ROLE if has_user else Obstacle.NO_ROOT_USER,
-                    "there must be a user root with the role root, and with a password unless the nodes run with "
+                    "user root must exist and have the root role, and also a password unless the nodes run with "
                     f"--cert-users: {_HOW_TO_ENABLE}",
                 )
             return Change(users.revision, enabled=True, secret=secrets.token_bytes(SECRET_BYTES))
@@ -265,7 +265,7 @@ class Administration:
             if role != ROOT:
                 _role(users, role)
             if role in user.roles:
-                raise UsersChangeRefused(Obstacle.ROLE_IS_GRANTED, f"user {name!r} has the role {role!r} already")
+                raise UsersChangeRefused(Obstacle.ROLE_IS_GRANTED, f"user {name!r} already has the role {role!r}")
             return Change(users.revision, users={name: user._replace(roles=(*user.roles, role))})
 
         await self._change(change, call)
@@ -365,7 +365,7 @@ def _user(users: Users, name: str) -> User:
 
 def _role(users: Users, role: str) -> Role:
     if role == ROOT and role not in users.roles:
-        raise UsersChangeRefused(Obstacle.ROLE_ROOT_IS_FIXED, "the role root may do everything, and can't be changed")
+        raise UsersChangeRefused(Obstacle.ROLE_ROOT_IS_FIXED, "the root role has all permissions, and can't be changed")
     if role not in users.roles:
         raise UsersChangeRefused(Obstacle.NO_ROLE, f"there is no role {role!r}")
     return users.roles[role]
@@ -383,7 +383,8 @@ def _keep_root(users: Users, name: str) -> None:
 def _root_is_needed() -> UsersChangeRefused:
     return UsersChangeRefused(
         Obstacle.ROOT_IS_NEEDED,
-        "user root is needed, with the role root, while authentication is enabled: run meteora auth disable first",
+        "the root user and its root role can't be removed while authentication is enabled: run meteora auth disable "
+        "first",
     )
 
 
@@ -420,4 +421,4 @@ def _check_permission(permission: Permission) -> None:
     if not key and not end:
         raise InvalidRequest("a permission needs a key: for all keys, use --prefix with an empty key")
     if end and end != FROM_KEY and end <= key:
-        raise InvalidRequest("the range is empty: its end comes at or before its key")
+        raise InvalidRequest("the range is empty: its end must be greater than its start key")

@@ -108,7 +108,7 @@ class Admission:
                 self._ensure_needs_no_announcement(node_id, newcomer.raft_address, is_requested=is_requested)
                 self._ensure_name_not_inactive(newcomer.name)
             elif self._node.has_other_process(node_id, newcomer.instance_id, request.run_id):
-                raise NotApplied(f"another process runs as node {node_id}: stop one of the two")
+                raise NotApplied(f"another process is running as node {node_id}: stop one of the two")
             else:
                 # A member keeps its role but may change its address. An announced node becomes a voter only if both the
                 # announcement and its request specify that.
@@ -194,7 +194,7 @@ class Admission:
 def _ensure_name_and_urls(request: peer_pb2.JoinReq) -> None:
     """Raise `InvalidRequest` unless the name and the client URLs are valid node settings."""
     if len(request.client_urls) > MAX_CLIENT_URLS:
-        raise InvalidRequest(f"a member has at most {MAX_CLIENT_URLS} client_urls")
+        raise InvalidRequest(f"a member can have at most {MAX_CLIENT_URLS} client_urls")
     try:
         ensure_member_name(request.name)
         for url in request.client_urls:

@@ -74,7 +74,7 @@ class Forwarder:
         leader_id = self._node.leader_id
         leader = self._node.peer_addresses.get(leader_id)
         if (call.was_forwarded and not was_leader) or leader is None:
-            raise NotApplied(f"node {self._node.node_id} doesn't lead; nothing was changed, try again")
+            raise NotApplied(f"node {self._node.node_id} is not the leader; nothing was changed, try again")
         async with self._dialler.open_channel(leader) as channel:
             call.ensure_allowed()
             try:

@@ -164,7 +164,7 @@ def why_unexpected(config: NodeConfig, member: peer_pb2.MeetReply) -> str | None
     if member.bootstrap.token != own.token:
         return "has a different --initial-cluster-token"
     if config.raft_address not in member.bootstrap.initial_cluster:
-        return "lacks this node in its --initial-cluster"
+        return "does not list this node in its --initial-cluster"
     return None
 
 

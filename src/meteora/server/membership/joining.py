@@ -215,7 +215,7 @@ async def warn_if_voter(node: Node, instance_id: int) -> None:
         await asyncio.sleep(CHECK_RECORD_SECONDS)
     if known.promote or node.node_id in node.members.configuration.voters:
         _log.warning(
-            "this node votes despite --learner",
+            "this node is a voter despite --learner",
             cause="it joined without the option, was promoted, or an older leader admitted it",
             remedy=f"meteora leave -i {node.node_id}, then start it again",
         )

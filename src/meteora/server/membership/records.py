@@ -66,7 +66,7 @@ def ensure_vacant(node: Node, raft_address: str, *, is_swapping: bool = False) -
             # The member may have moved and be about to update its record, so let the new node retry.
             raise NotApplied(f"{raft_address} is the address of node {node_id}; if it is permanently lost, {remedy}")
         raise ChangeRefused(
-            f"node {node_id} was announced at {raft_address}: start the node there with -i {node_id}, or {remedy}"
+            f"node {node_id} was already added at {raft_address}: start the node there with -i {node_id}, or {remedy}"
         )
 
 

@@ -151,7 +151,7 @@ class Gate:
     def ensure_root(self, caller: Caller, credential: Credential) -> None:
         """Raise `Unauthenticated` or `PermissionDenied` unless the caller may do everything."""
         if not caller.has_full_access:
-            raise self.refusal(caller, credential, f"may not do that: it needs the role {ROOT}")
+            raise self.refusal(caller, credential, f"may not perform this operation: it needs the role {ROOT}")
 
     def refusal(self, caller: Caller, credential: Credential, why: str) -> Unauthenticated | PermissionDenied:
         """Count and log a rejection, and return its error. In the message, `why` follows "user NAME"."""
@@ -164,7 +164,7 @@ class Gate:
     def _unknown(self, credential: Credential) -> Unauthenticated | PermissionDenied:
         if isinstance(credential, CertificateName):
             self.denied += 1
-            why = "names no user: add that user, or log in"
+            why = "matches no user: add that user, or log in"
             self._refusals.warning(
                 "a request was refused", (credential.name, why), certificate=credential.name, cause=why
             )

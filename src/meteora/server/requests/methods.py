@@ -17,7 +17,7 @@ class Needs(Enum):
 
     NOTHING = "nothing"
     LOGIN = "a login"
-    KEYS = "access to the keys that the request names: the service asks for each by `Request.ensure_may`"
+    KEYS = "access to the request's keys, which the service checks with `Request.ensure_may`"
     ROOT = "the role root"
 
 

@@ -25,4 +25,4 @@ def parse_request_id(text: bytes) -> RequestId:
         if client_id and sequence and max(client_id, sequence, first_outstanding) < _END and retry in (b"0", b"1"):
             return tuple.__new__(RequestId, (client_id, sequence, first_outstanding, retry == b"1"))
     shown = text[:100].decode("latin-1")
-    raise InvalidRequest(f"{REQUEST_ID_KEY} is {shown!r}: write CLIENT_ID-SEQUENCE-FIRST_OUTSTANDING-RETRY")
+    raise InvalidRequest(f"{REQUEST_ID_KEY} is {shown!r}: expected CLIENT_ID-SEQUENCE-FIRST_OUTSTANDING-RETRY")

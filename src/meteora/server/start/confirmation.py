@@ -38,7 +38,8 @@ async def wait_for_confirmation(node: Node, cluster_id: int, unconfirmed_members
         if is_confirmed(unconfirmed_members, replies, node.members, request.instance_id):
             return True
         once.warning(
-            "closed to clients until its peers confirm its state: start or upgrade them, or remove those that are lost",
+            "rejecting client requests until the peers confirm this node's state: start or upgrade them, or remove "
+            "those that are lost",
             None,
             peers_in_state=[
                 node_id for node_id, each in node.members.by_id.items() if each.instance_id in unconfirmed_members

@@ -76,7 +76,7 @@ class NodeDisk:
         replayed = await self.run(replay, log, state_machine)
         await self.run(mark_directory, self.directory, stored_members, state_machine.membership)
         log.release(state_machine.applied_index)
-        _log.info("disk opened", applied=state_machine.applied_index, last=log.last_index(), replayed=replayed)
+        _log.info("storage opened", applied=state_machine.applied_index, last=log.last_index(), replayed=replayed)
         await self.run(remove_leftovers, self.directory.path, state_machine.database.path)
         return log, state_machine, self.new_snapshots(parts, log, state_machine)
 

@@ -146,7 +146,7 @@ def _check_corrupt_state_limit(damage: MeteoraError, earlier: Sequence[str]) -> 
 
 def not_replaced_error(damage: MeteoraError, cause: str) -> DataDirectoryError:
     """Return the error for corruption that `--auto-replace` could not repair."""
-    return DataDirectoryError(f"{str(damage).removesuffix('.')}. --auto-replace has changed nothing, because {cause}")
+    return DataDirectoryError(f"{str(damage).removesuffix('.')}. --auto-replace made no changes, because {cause}")
 
 
 def removed_error(config: NodeConfig, identity: Identity) -> DataDirectoryError:

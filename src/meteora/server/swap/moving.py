@@ -275,7 +275,7 @@ class Move:
                 try:
                     self._store(replaces_replica=(await ask(trial)).replaces_replica)
                 except JoinRefused as cause:
-                    raise JoinRefused(f"{refusal}. --auto-replace has changed nothing, because {cause}") from None
+                    raise JoinRefused(f"{refusal}. --auto-replace made no changes, because {cause}") from None
         _log.warning("replacing this node's previous instance", cause="its etcd data is an old copy")
         request.replaces, request.needs_announcement, request.learner = True, False, self._note.replaces_replica
         return await ask(request)

@@ -82,7 +82,7 @@ class Reach:
             callers, self._callers = [each for each in self._peers if each.id in self._callers], set()
             found = [(each, await self._why_closed(each), FAILURES) for each in callers if not each.is_learner]
             if self._moved and not self.is_reached and await self._has_running_peer():
-                found.append((self._moved, "no peer reaches this node", OWN_FAILURES))
+                found.append((self._moved, "no peer has connected to this node", OWN_FAILURES))
             self._failures = Counter({each.id: self._failures[each.id] + 1 for each, cause, _ in found if cause})
             # These names signal to the operator that it is safe to continue.
             self.etcds = "" if self._failures else ", ".join(map(_name, callers))

@@ -146,7 +146,7 @@ class Claims:
         except BaseException as error:
             self._spawn(self._withdraw(name, key, written, request))
             if isinstance(error, NotApplied | Overloaded) and effect is not None:
-                raise OutcomeUnknown(f"the claim was made, and is being withdrawn: {error}") from None
+                raise OutcomeUnknown(f"the lock or election key was written, and is being withdrawn: {error}") from None
             raise
 
     async def _wait(

@@ -135,7 +135,7 @@ class HistoryService:
                 async with asyncio.timeout(RECEIVE_SECONDS) as timer:
                     changes, planned_at = await _received(messages, permissions, acquire_slot, timer)
             except TimeoutError:
-                raise NotApplied("the plan has not arrived in time") from None
+                raise NotApplied("the plan did not arrive in time") from None
             prepared = await self._node.read_keyspace(
                 partial(_prepare_given, changes, planned_at), request.next_deadline()
             )

@@ -69,7 +69,7 @@ class InspectionService:
             finally:
                 request.journal.samplers.remove(sample.take)
         if not permissions.caller().has_full_access:
-            raise permissions.refusal("has lost the role root")
+            raise permissions.refusal("no longer has the root role")
         return pb.TopReply(
             node_id=self._node.node_id,
             total=_load([sample.reads, sample.writes, sample.size_bytes]),
