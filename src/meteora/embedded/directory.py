@@ -46,7 +46,7 @@ class Record:
     """Whether the node deletes the data directory when its last user is gone."""
 
     pid: int = 0
-    """0 until the node has started."""
+    """The node's process id, or 0 until it has started."""
     endpoint: str = ""
     raft_address: str = ""
     is_stopping: bool = False

@@ -56,7 +56,7 @@ MAX_PERMISSIONS: Final = 1_000
 """Maximum number of permissions per role."""
 
 MAX_TOKENS: Final = 50_000
-"""Number of stored tokens above which logins evict some; see `_tokens_to_evict`.
+"""Limit on stored tokens. A sweep evicts even valid ones to enforce it; see `_tokens_to_evict`.
 
 A Go client with a lease and a watch gets three tokens at startup, and two more when it loses its node.
 """

@@ -6,9 +6,9 @@
   directory with that id is rejected, because it lacks the id's votes and acknowledgements. It may request to replace
   the first one (see `replacement`).
 - If the leader is connected to a member, only that process can change the member's record by a join request.
-- A new node without an id gets the id that was announced at its address, or else a free one.
+- A new node without an id gets the id that was announced (added by an operator) at its address, or else a free one.
 - A new node cannot join at another member's address, nor unannounced under the name of an inactive member.
-- A removed data directory is never admitted again, even if it was removed before its first start.
+- An instance that is recorded as removed is not readmitted, even if it was removed before its first start.
 """
 
 from meteora.addresses import MAX_CLIENT_URLS, ensure_member_name, parse_client_url

@@ -140,7 +140,7 @@ async def _ask(dialler: Dialler, peer_raft_address: str, request: peer_pb2.JoinR
 def _binding_record(config: NodeConfig, node: Node, instance_id: int) -> Member | None:
     """Return this node's record if its Raft address overrides the flags, which etcd reads only once.
 
-    A record without a name, as after a restore, has not been through a start with etcd's flags.
+    A record has no name after a restore. The flags then apply, until the node has recorded its name.
     """
     known = node.members.by_id.get(node.node_id)
     return known if config.has_etcd_flags and known and known.name and known.instance_id == instance_id else None
@@ -164,7 +164,7 @@ def statement(config: NodeConfig, node: Node, request: peer_pb2.JoinReq) -> peer
 async def keep_address_recorded(
     node: Node, own: Callable[[], Member], log_failure: Callable[[], Awaitable[object]]
 ) -> None:
-    """Call `log_failure` whenever this node's recorded addresses or name differ from `own`, until cancelled.
+    """Run the update callback whenever this node's recorded addresses or name differ from `own`, until cancelled.
 
     An old address can be recorded at any time: when this node applies entries from before its start, or when a delayed
     request from its previous run reaches the leader.

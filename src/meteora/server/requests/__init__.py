@@ -1,10 +1,10 @@
 """The request policy shared by all services: authentication, permissions, staleness, leadership, limits, errors.
 
-Every request goes through these modules, regardless of its transport:
+An RPC goes through these modules, whether it arrives as gRPC or JSON:
 
 1. `methods` has a row for each method of each service. A node does not start if a row is missing.
-2. `server` sits between the services and the RPC host, and creates a `Request` for each call. `fast_entry` and
-   `conversation` do so for handlers that run without a task.
+2. `server` sits between the services and the RPC host, and creates a `Request` for each call, except peer streams and
+   unary health checks. `fast_entry` and `conversation` do so for handlers that run without a task.
 3. `request` gives a service the deadline, checks access to keys, and decides whether this node may serve the request.
 4. `errors` turns a service's exception into a status.
 

@@ -1,4 +1,4 @@
-"""etcd's errors. Clients compare whole messages, so each is listed verbatim, without the common prefix."""
+"""Errors of the etcd API. Clients compare whole messages, so those that etcd defines are copied verbatim."""
 
 from collections.abc import Mapping
 from enum import Enum
@@ -155,7 +155,8 @@ An error without any of these phrases keeps its text.
 def raise_status(error: BaseException, metadata: Mapping[bytes, bytes]) -> None:
     """Raise `CallFailed` with etcd's status for a handler's error. Return if the error has no status.
 
-    A call with a request id comes from Meteora's client, and gets the detailed messages of Meteora's API.
+    A call with a request id comes from Meteora's client. Except for an `EtcdError`, it gets the detailed messages of
+    Meteora's API.
     """
     if isinstance(error, EtcdError) or (isinstance(error, RequestError) and REQUEST_ID_KEY.encode() not in metadata):
         raise aborted(*status_of(metadata, error), ((errors.OUTCOME_KEY, errors.outcome_of(error)),))
@@ -172,7 +173,7 @@ def refusal_code(path: str, metadata: Mapping[bytes, bytes]) -> grpc.StatusCode:
 def raise_retryable_status(action: str, error: BaseException, metadata: Mapping[bytes, bytes]) -> None:
     """Raise the status for a `WATCH_RESUME_METHODS` call, so that etcd's Go client retries after a transient error.
 
-    That client permanently closes its watches on etcd's own error messages, and on any code but `UNAVAILABLE`.
+    That client permanently closes its watches on etcd's own error messages, and on codes such as `RESOURCE_EXHAUSTED`.
     """
     if _GO_CLIENT_KEY in metadata and isinstance(error, NotApplied | OutcomeUnknown | Overloaded):
         is_asked_for = metadata.get(b"hasleader") == b"true" and status_of(metadata, error)[1] == Reason.NO_LEADER.text

@@ -266,5 +266,5 @@ def rpc_of(service: str, method: str) -> Rpc:
 
 
 def services_with(traits: Trait) -> tuple[str, ...]:
-    """Return the names of the services whose methods have all of these traits."""
+    """Return the names of the services that have a method with all of these traits."""
     return tuple(dict.fromkeys(rpc.service for rpc in _ROWS if traits in rpc.traits))

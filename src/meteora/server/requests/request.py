@@ -244,7 +244,7 @@ class Request(Record):
     # Admission
 
     async def admit(self) -> None:
-        """Check that the caller meets the method's `Needs`. Raises the errors of `Gate.admit`."""
+        """Check the login or root role that the method requires. Raises the errors of `Gate.admit`."""
         self.awaits_admission = True
         await self._admit()
         self.awaits_admission = False
@@ -313,7 +313,10 @@ class Request(Record):
             await self._confirm_permissions()
 
     def _lacks(self, needs: Iterable[Need] | None) -> bool:
-        """Return whether this node would deny a write. A denial has no commit to prove that the node still leads."""
+        """Return whether the local permissions deny a write.
+
+        A denial must be confirmed, because no commit follows to prove that this node is still the leader.
+        """
         caller = self.caller()
         if caller.has_full_access:
             return False

@@ -1,4 +1,4 @@
-"""The server that services are registered with. Each request passes the policy before its handler is called.
+"""The server that services are registered with. It wraps their handlers in the request policy.
 
 Rules:
 

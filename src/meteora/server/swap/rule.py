@@ -12,7 +12,7 @@ from typing import Final
 from meteora.pb.swap_pb2 import Report
 
 _UNUSED: Final = "restored"
-"""The `checksum_scope` of a restore that no etcd has run on."""
+"""The `checksum_scope` of a restored database on which etcd has not been started."""
 
 
 def voters_of(report: Report) -> set[int]:

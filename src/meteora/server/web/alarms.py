@@ -29,7 +29,7 @@ class View:
     unreachable: Mapping[int, str]
     """The unreachable members by node id, each with a description of its state."""
     samples: Sequence[Sample]
-    """Oldest first."""
+    """Recent samples, oldest first."""
 
 
 def no_leader(view: View) -> Iterator[str]:

@@ -17,7 +17,7 @@ from meteora.server.requests.methods import METHODS, Trait
 SAMPLE_SECONDS: Final = 2.0
 
 MAX_SAMPLES: Final = 150
-"""Five minutes."""
+"""Number of samples kept, which covers five minutes."""
 
 _BATCHES: Final = "/meteora.kv.KvService/Batch"
 """The batch RPC, which is counted by its number of operations."""
@@ -62,7 +62,7 @@ class RecentWork:
         self._kv_server = kv_server
         self._before = self._counts()
         self.samples: deque[Sample] = deque(maxlen=MAX_SAMPLES)
-        """Oldest first."""
+        """Recent samples, oldest first."""
 
     def take(self) -> None:
         """Take a sample."""

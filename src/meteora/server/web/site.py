@@ -1,6 +1,7 @@
 """A node's plain HTTP routes: probes, metrics, the status page and the JSON API.
 
-The KV port serves all of them, and the metrics port only probes and metrics. The Raft port serves none.
+The KV port serves all of them, or only probes and metrics with `--no-http-api`. The metrics port serves only probes and
+metrics, and the Raft port none.
 """
 
 from contextlib import AsyncExitStack

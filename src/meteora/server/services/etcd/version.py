@@ -3,9 +3,10 @@
 from typing import Final
 
 VERSION: Final = "3.6.14"
-"""Exactly three numbers, because some clients parse each as an integer.
+"""The reported version. It has exactly three numbers, because some clients parse each as an integer.
 
-Kubernetes requests watch progress only from 3.5.13 or later, and its scripts require a recent patch release.
+Kubernetes does not request watch progress from old versions such as 3.5.12, and its scripts require a recent patch
+release.
 """
 
 MINOR_VERSION: Final = "3.6.0"

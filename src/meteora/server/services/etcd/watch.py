@@ -61,7 +61,7 @@ class WatchService:
         """The open streams, with their calls."""
 
     def Watch(self, call: Call, request: Request) -> Conversation:  # noqa: N802  the name in the proto
-        """Create and cancel watches as the client asks, and send it their events."""
+        """Return the handler of a new stream, which creates and cancels watches and sends their events."""
         return _Client(self, call, request)
 
 

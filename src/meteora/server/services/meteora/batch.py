@@ -253,7 +253,7 @@ def _note(part: Record, ended: asyncio.Future[Any]) -> None:
 
 
 def _is_unseen(result: WriteResult | None) -> bool:
-    """Return whether this node can't tell if an applied delete has found its key."""
+    """Return whether this node does not know if an applied delete removed a key."""
     return result is None or not result.revision
 
 

@@ -33,7 +33,7 @@ _ALARMS = {
 
 
 class RaftService:
-    """Status, membership, leadership."""
+    """The handlers for status requests, membership changes and leadership transfers."""
 
     def __init__(
         self, node: Node, cluster: Cluster, replies: Replies, disconnected: Callable[[], Collection[int]]
