@@ -41,7 +41,7 @@ def _parse(words: Sequence[str] | None) -> argparse.Namespace:
     if arguments.workers < 1:
         parser.error("--workers must be at least 1")
     if not 0 < arguments.seconds < math.inf:
-        parser.error("--seconds must be a number above 0")
+        parser.error("--seconds must be a finite number greater than 0")
     if arguments.workers > 1 and arguments.trace:
         parser.error("--trace requires a single worker: omit --workers")
     return arguments

@@ -60,14 +60,14 @@ class Answers:
                 f"revision {known_revision} existed before {request}, but the response is at revision {revision}"
             )
         if is_write and self._writers.setdefault(revision, request) is not request:
-            self._fail(f"revision {revision} was made by {self._writers[revision]} and by {request}")
+            self._fail(f"revision {revision} was created by both {self._writers[revision]} and {request}")
         expected = self._expected(request, revision, is_write=is_write)
         response.ClearField("header")
         if response != expected:
             self._fail(f"{request} returned {response} at revision {revision}, but the model returns {expected}")
 
     def _fail(self, what: str) -> NoReturn:
-        self._replay.fail("answers are those of one keyspace", what)
+        self._replay.fail("responses match the model", what)
 
     def _expected(self, request: Request, revision: int, *, is_write: bool) -> Response:
         model = self._replay.model
@@ -78,7 +78,7 @@ class Answers:
         before = revision - is_write
         done = attempt(transaction_of(whole.SerializeToString()), model.history[before], before)
         if done.states[-1] != model.history[revision]:
-            self._fail(f"{request} does not lead from revision {before} to {revision}")
+            self._fail(f"applying {request} at revision {before} does not produce revision {revision}")
         response = _Answer(model, done).response(whole)
         return response if whole is request else _answer_in(response.responses[0])
 

@@ -95,7 +95,9 @@ class Application:
 
     def _note(self, revision: int) -> None:
         if 0 < revision <= self._revision:
-            self._apis.cluster.invariants.fail("revisions and fences increase", f"{revision} after {self._revision}")
+            self._apis.cluster.invariants.fail(
+                "revisions and fencing tokens increase", f"{revision} after {self._revision}"
+            )
         self._revision = revision or self._revision
 
     async def delete_all(self) -> None:

@@ -63,7 +63,7 @@ class CheckedLogWriter(LogWriter):
 
     async def persist_base(self, base: Base, is_here: bool, state: HardState, state_directory: str | None) -> None:
         """Check the invariants, then persist the log's new base."""
-        self._cluster.trace(f"{self._machine.name} cuts its log at {base.index}@{base.term}")
+        self._cluster.trace(f"{self._machine.name} compacts its log up to {base.index}@{base.term}")
         self._cluster.invariants.cut(self._machine, base, state_directory)
         await super().persist_base(base, is_here, state, state_directory)
 
@@ -95,7 +95,7 @@ class _SimulatedStateDatabase(StateDatabase):
     async def create_snapshot(self, directory: Path) -> Manifest | None:
         manifest = await super().create_snapshot(directory)
         if manifest is not None:
-            self._cluster.trace(f"{self._machine.name} has made a snapshot at {manifest.index}@{manifest.term}")
+            self._cluster.trace(f"{self._machine.name} created a snapshot at {manifest.index}@{manifest.term}")
         return manifest
 
 

@@ -340,7 +340,7 @@ class Machine:
         """Simulate a crash on the disk, which may lose unsynced data, and check the log."""
         self.disk.crash()
         if self.disk.damage:
-            self._cluster.invariants.fail("a log survives a loss of power", f"{self.name}: {self.disk.damage}")
+            self._cluster.invariants.fail("the log survives a power loss", f"{self.name}: {self.disk.damage}")
 
     def stop(self) -> None:
         """Request a graceful shutdown, as SIGTERM would."""
@@ -355,7 +355,7 @@ class Machine:
         if error is not None and not isinstance(error, StorageError | JoinRefused | DataDirectoryError):
             raise error
         why = f": {self._cluster.error_text(error)}" if error else ""
-        self._cluster.trace(f"{self.name} has ended{why}")
+        self._cluster.trace(f"{self.name} exited{why}")
         # A node whose join was rejected can only restart with an empty directory.
         self.directory.is_removed |= isinstance(error, JoinRefused)
         self._gone()
@@ -595,7 +595,9 @@ class Cluster:
 
     def installs(self, machine: Machine, state: State, applied_index: int) -> None:
         """Count and check a snapshot that a machine installs over its state at `applied_index`."""
-        self.trace(f"{machine.name} installs a snapshot at {state.index}@{state.term} over {applied_index}")
+        self.trace(
+            f"{machine.name} installs a snapshot at {state.index}@{state.term} over applied index {applied_index}"
+        )
         self.installed_snapshots += 1
         self.invariants.installs(machine, state.index, state.term, applied_index)
 
@@ -607,7 +609,7 @@ class Cluster:
         """Check why a node failed: only a disk error, a stale copy or another cluster's claim is allowed."""
         self.trace(f"{machine.name} has failed: {self.error_text(error)}")
         if isinstance(error, StorageError):
-            self.faults["node stopped by its disk"] += 1
+            self.faults["node stopped by a disk error"] += 1
         elif isinstance(error, DirectoryDamaged):
             if not machine.directory.is_copy:
                 self.invariants.fail("an intact directory is accepted", f"{machine.name}: {error}")

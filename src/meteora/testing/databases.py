@@ -115,7 +115,7 @@ class SimulatedScan(Scan):
         self._left: Iterator[tuple[bytes, bytes]] | None = iter(pairs)
 
     def __next__(self) -> tuple[bytes, bytes]:
-        assert self._left is not None, "a scan was closed before its end"
+        assert self._left is not None, "read from a closed scan"
         return next(self._left)
 
     def close(self) -> None:
@@ -180,7 +180,7 @@ class SimulatedDatabase(Rocks):
         self._ensure_open()
         if self._disk.corrupts_next_get:
             self._disk.corrupts_next_get = False
-            raise Corruption("simulated: a block of the database fails its checksum")
+            raise Corruption("simulated: checksum mismatch in a database block")
         return [self.pairs.get(key) for key in keys]
 
     def write(self, batch: WriteBatch) -> None:
@@ -315,7 +315,7 @@ def _decode_table(path: Path) -> Iterator[tuple[bytes, bytes]]:
     encoded = path.read_bytes()
     content, checksum = encoded[: -_CHECKSUM.size], encoded[-_CHECKSUM.size :]
     if checksum != _CHECKSUM.pack(crc32(content)):
-        raise Corruption(f"simulated: {path} fails its checksum")
+        raise Corruption(f"simulated: checksum mismatch in {path}")
     offset = 0
     while offset < len(content):
         key_bytes, value_bytes = _LENGTHS.unpack_from(content, offset)

@@ -42,7 +42,7 @@ class DirectoryFaults:
             twin.start()
             await self._until(lambda: twin.node is not None or not twin.is_up, LONGEST_SECONDS)
             if twin.node is not None:
-                raise Violation(f"one process for each member: {twin.name} runs beside {machine.name}")
+                raise Violation(f"one process per member: {twin.name} and {machine.name} are both running")
             self._cluster.faults["copy refused"] += not twin.is_up
             twin.kill()
 
@@ -106,9 +106,9 @@ class DirectoryFaults:
             if any(each.directory not in knowing for each in self._peers(machine)):
                 return
             if peers := machine.connected_peers():
-                raise Violation(f"an old copy neither votes nor counts: {copy.name} sends to {sorted(peers)}")
+                raise Violation(f"a stale copy stays out of the cluster: {copy.name} is connected to {sorted(peers)}")
             await asyncio.sleep(POLL_SECONDS)
-        self._cluster.faults["old copy stopped"] += not machine.is_up
+        self._cluster.faults["stale copy stopped"] += not machine.is_up
 
     async def _replace(self, machine: Machine, damaged: Directory | None) -> None:
         """Start a member with `--auto-replace`, on a corrupt or empty directory."""
@@ -121,7 +121,7 @@ class DirectoryFaults:
         machine.directory.auto_replace = True
         machine.start()
         is_replaced = await self._until(lambda: not machine.is_newcomer, REPLACE_SECONDS)
-        self._cluster.faults["damaged state set aside"] += damaged is not None and machine.directory is not damaged
+        self._cluster.faults["corrupt state set aside"] += damaged is not None and machine.directory is not damaged
         self._cluster.faults["replaced"] += is_replaced
         if is_replaced and self._random.random() < 0.5:
             return

@@ -122,7 +122,8 @@ def _check_kept_revisions(old: Model | None, new: Model | None) -> None:
         for revision in (pair.create_revision, pair.mod_revision):
             if key not in old.changed_keys.get(revision, (key,)):
                 raise Violation(
-                    f"revisions and fences increase: {key!r} keeps {revision}, the revision of another write"
+                    f"revisions and fencing tokens increase: {key!r} has revision {revision}, which belongs to "
+                    "another write"
                 )
 
 
@@ -153,7 +154,8 @@ def _begin(new: Cluster, first: Machine) -> None:
     oldest = 0 if model is None else model.compacted
     if not highest < oldest < 10**14:
         raise Violation(
-            f"revisions and fences increase: the new cluster starts at {oldest}, and an earlier one reached {highest}"
+            f"revisions and fencing tokens increase: the new cluster starts at {oldest}, and an earlier one reached "
+            f"{highest}"
         )
     new.invariants.begin_after(first.disk.base)
     first.start()
@@ -164,7 +166,7 @@ async def bootstrap_second_cluster(cluster: Cluster, lost: Machine) -> None:
 
     The node must stop when its former peers connect, and must stay down after a restart.
     """
-    cluster.faults["founds anew"] += 1
+    cluster.faults["second bootstrap"] += 1
     outages = Outages(cluster)
     rival = cluster.rival = cluster.new_empty_cluster()
     founder = rival.machines[lost.node_id]

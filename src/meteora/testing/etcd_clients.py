@@ -196,7 +196,7 @@ class EtcdClient:
             result = await send()
         if not isinstance(result, Failure):
             self._cluster.invariants.fail(
-                "a request needs its permissions", f"user {self._limited_user} was allowed to send {request}"
+                "permissions are enforced", f"user {self._limited_user} was allowed to send {request}"
             )
 
     # Requests whose effects are checked through the log

@@ -52,7 +52,7 @@ class EtcdUsers:
             for revision in (keyspace.model.compacted, keyspace.revision):
                 request = rpc_pb2.RangeRequest(key=ALL, range_end=ALL, revision=revision)
                 if not await self._clients[0].ask(request, machine) and not 0 < revision < keyspace.model.compacted:
-                    keyspace.fail("progress", f"{machine.name} does not answer")
+                    keyspace.fail("progress", f"a read from {machine.name} failed")
 
     async def finish(self) -> None:
         """Stop the watchers, and check the writes and undos that were not acknowledged."""

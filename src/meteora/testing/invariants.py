@@ -166,7 +166,7 @@ class Invariants:
         log = member.log
         self._ensure(
             log.applied <= log.committed <= log.last_index,
-            "applied within committed within the log",
+            "applied <= committed <= last index",
             f"{member.name}: {log}",
         )
         seen = (member.term, log.committed, log.applied)
@@ -175,7 +175,9 @@ class Invariants:
         if before is not None:
             fallen = any(now < then for now, then in zip(seen, before, strict=True))
             self._ensure(
-                not fallen, "nothing goes back", f"{member.name}: term, commit, applied from {before} to {seen}"
+                not fallen,
+                "terms and indexes never decrease",
+                f"{member.name}: (term, commit, applied) went from {before} to {seen}",
             )
         self._note_commits(member, 0 if before is None else before[1])
         self._note_configuration(member)
@@ -189,7 +191,9 @@ class Invariants:
         self._configurations[member.name] = member.configuration
         term = self._terms.get(member.name, 0)
         self._ensure(
-            member.term >= term, "terms never decrease", f"{member.name} spoke in term {term}, is in {member.term}"
+            member.term >= term,
+            "terms never decrease",
+            f"{member.name} sent a message in term {term}, but restarted in term {member.term}",
         )
 
     def _note_configuration(self, member: Member) -> None:
@@ -197,8 +201,8 @@ class Invariants:
         self._ensure(
             known == member.configuration,
             "same index, same members",
-            f"{member.name} has {configuration_text(member.configuration)} at {member.log.applied}, others "
-            f"{configuration_text(known)}",
+            f"{member.name} has {configuration_text(member.configuration)} at {member.log.applied}, but other nodes "
+            f"had {configuration_text(known)}",
         )
 
     def _note_leader(self, member: Member) -> None:
@@ -211,7 +215,7 @@ class Invariants:
         self._ensure(
             not is_new or self._is_majority(member, supporters),
             "a leader has the votes of a majority",
-            f"{member.name} leads term {member.term} by the votes of {sorted(supporters)}",
+            f"{member.name} leads term {member.term} with votes from {sorted(supporters)}",
         )
         # Votes can arrive after later terms have committed more entries, so check only the last entry committed in an
         # earlier term. Log matching covers the entries before it.
@@ -229,11 +233,11 @@ class Invariants:
         self._ensure(
             base_index <= self.committed_index,
             "committed before compacted",
-            f"the log of {member.name} begins after {base_index}, and {self.committed_index} is committed",
+            f"the log of {member.name} begins after {base_index}, but the commit index is {self.committed_index}",
         )
         self._ensure(
             not member.is_leader or log.committed <= self.committed_index or log.term(log.committed) == member.term,
-            "only the current term commits by counting",
+            "a leader directly commits only entries of its own term",
             f"{member.name}, which leads term {member.term}, commits up to {log.committed}@{log.term(log.committed)}",
         )
         # Entries before the log's base exist only in the state machine.
@@ -258,7 +262,7 @@ class Invariants:
             self._ensure(
                 self._is_majority(member, holders),
                 "committed means durable on a majority",
-                f"{member.name} commits {index}@{term}, on disk at {holders}",
+                f"{member.name} commits {index}@{term}, which is durable only on nodes {holders}",
             )
 
     def _is_majority(self, member: Member, node_ids: Collection[int]) -> bool:
@@ -284,7 +288,7 @@ class Invariants:
                 # If the disk has a later term, the entry may already have been overwritten.
                 message.index <= held or member.disk.hard_state.term > message.term,
                 "acknowledged means durable",
-                f"{member.name} acknowledges {message.index}, its disk ends at {held}",
+                f"{member.name} acknowledges {message.index}, but its durable log ends at {held}",
             )
         elif message.kind in _LEADER_KINDS:
             self._check_leader_message(member, message.term)
@@ -296,7 +300,7 @@ class Invariants:
         leader = self._leaders.get(term, speaker)
         self._ensure(
             speaker == leader == member.name,
-            "one leader sends in a term",
+            "only the leader sends leader messages",
             f"{member.name} sends as the leader of term {term}, but the leader is {leader} and the first sender was "
             f"{speaker}",
         )
@@ -304,11 +308,11 @@ class Invariants:
     def _note_vote(self, member: Member, term: int, candidate: int) -> None:
         vote = self._votes.setdefault((member.name, term), candidate)
         self._ensure(
-            vote == candidate, "one vote a term", f"{member.name} votes for {candidate} after {vote} in term {term}"
+            vote == candidate, "one vote per term", f"{member.name} votes for {candidate} after {vote} in term {term}"
         )
         state = member.disk.hard_state
         is_durable = state.term > term or state[:2] == (term, candidate)
-        self._ensure(is_durable, "a vote is durable", f"{member.name} votes in term {term}, its disk has {state}")
+        self._ensure(is_durable, "a vote is durable", f"{member.name} votes in term {term}, but its disk has {state}")
 
     # Disks
 
@@ -328,12 +332,15 @@ class Invariants:
             self._ensure(
                 known == content,
                 "log matching",
-                f"{member.name} holds another {entry.index}@{entry.term} than others, or after another entry",
+                f"{member.name} has a conflicting entry {entry.index}@{entry.term}: its content or previous term "
+                "differs",
             )
             previous_term = entry.term
         self._ensure_one_change(member, entries)
         self._ensure(
-            previous_term <= state.term, "log matching", f"{member.name} writes term {previous_term} in {state.term}"
+            previous_term <= state.term,
+            "log matching",
+            f"{member.name} writes an entry of term {previous_term} in term {state.term}",
         )
 
     def _ensure_one_change(self, member: Member, entries: Sequence[Entry]) -> None:
@@ -353,20 +360,20 @@ class Invariants:
     def cut(self, member: Member, base: Base, state_directory: str | None) -> None:
         """Check a log compaction up to `base`. `state_directory` names the new state, or is None if unchanged."""
         disk = member.disk
-        self._ensure(not disk.has_failed, "a failed disk is not written again", f"{member.name} cuts its log")
+        self._ensure(not disk.has_failed, "a failed disk is not written again", f"{member.name} compacts its log")
         self._ensure_committed(member, *base)
         durable_index, _ = disk.durable_position(state_directory or disk.state_directory)
         self._ensure(
             base.index <= durable_index,
             "compacted entries are in the state",
-            f"{member.name} cuts its log at {base.index}, its state is durable up to {durable_index}",
+            f"{member.name} compacts its log up to {base.index}, but its state is durable only up to {durable_index}",
         )
 
     def _ensure_committed(self, member: Member, index: int, term: int) -> None:
         self._ensure(
             index <= self.committed_index and self._committed[index] == term,
             "committed before compacted",
-            f"{member.name} begins its log after {index}@{term}; {self.committed_index} is committed",
+            f"{member.name} compacts its log up to {index}@{term}; the commit index is {self.committed_index}",
         )
 
     # Applied entries
@@ -376,8 +383,8 @@ class Invariants:
         self._ensure_committed(member, index, term)
         self._ensure(
             index > applied_index,
-            "nothing goes back",
-            f"{member.name} installs a snapshot at {index} over what it has applied, {applied_index}",
+            "terms and indexes never decrease",
+            f"{member.name} installs a snapshot at {index}, but has already applied {applied_index}",
         )
 
     def resumes_from(self, member: Member, index: int) -> None:
@@ -434,8 +441,8 @@ class Invariants:
         """Check that a read served at `applied_index` covers `committed_index`, the commit index at its start."""
         self._ensure(
             applied_index >= committed_index,
-            "a read sees what was committed before",
-            f"{member.name} has answered from {applied_index}, and {committed_index} was committed",
+            "a read sees all earlier commits",
+            f"{member.name} served a read at index {applied_index}, but {committed_index} was already committed",
         )
 
     def _note_applied(self, member: Member, entry: Entry) -> None:
@@ -444,7 +451,8 @@ class Invariants:
         self._ensure(
             entry.index == position + 1 <= len(self._applied),
             "state machine safety",
-            f"{member.name} applies {entry.index} after {position}; others had {len(self._applied) - 1}",
+            f"{member.name} applies {entry.index} after {position}; the highest applied index is "
+            f"{len(self._applied) - 1}",
         )
         if entry.index == len(self._applied):
             self._applied.append(entry)

@@ -54,8 +54,8 @@ LOCK: Final = Method("/v3lockpb.Lock/Lock", "lock", lock_pb2.LockRequest, lock_p
 RULES: Final = {
     "lock": "one holder at a time",
     "lock service": "one holder at a time",
-    "semaphore": "a semaphore keeps its limit",
-    "read-write lock": "a writer is alone",
+    "semaphore": "a semaphore enforces its limit",
+    "read-write lock": "a write lock is exclusive",
 }
 
 
@@ -131,7 +131,7 @@ class Holders:
         certain = [process for process, lock in self._inside.items() if lock.seconds_left]
         if len(certain) <= 1:
             return
-        self._cluster.faults["holders together"] += 1
+        self._cluster.faults["concurrent holders"] += 1
         is_allowed = len(certain) <= PLACES if self._kind == "semaphore" else self._readers.issuperset(certain)
         if not is_allowed and not self._violation:
             self._violation = f"{RULES[self._kind]}: {' and '.join(each.name for each in certain)} have the lock"

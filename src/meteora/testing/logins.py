@@ -78,7 +78,7 @@ async def read_at_new_members(apis: Apis) -> None:
             if lacks_login(result):
                 return
             if not isinstance(result, Failure):
-                machine.cluster.invariants.fail("a new member is closed", f"{name} served an unauthenticated read")
+                machine.cluster.invariants.fail("a new member enforces auth", f"{name} served an unauthenticated read")
             await asyncio.sleep(CHECK_INTERVAL_SECONDS)
 
     async with asyncio.TaskGroup() as readers:
@@ -121,6 +121,6 @@ async def check_tokens(apis: Apis) -> None:
     for _ in range(4):
         await asyncio.sleep(cluster.conditions.token_seconds / 2)
         if await is_refused(used):
-            raise Violation("a token lives while it is used: a node has refused it")
+            raise Violation("a token in use stays valid: a node rejected the token")
     if not await is_refused(unused):
         raise Violation("an unused token expires: a node accepts it after twice its TTL")

@@ -62,7 +62,7 @@ class MembershipFaults:
         if bootstraps_again and leader is not None and leader not in lost and self._random.random() < 0.5:
             lost[0] = leader  # The application contacts the leader first.
         for machine in lost:
-            self._cluster.faults["lost for good"] += 1
+            self._cluster.faults["permanently lost"] += 1
             machine.lose()
         if bootstraps_again:
             await bootstrap_second_cluster(self._cluster, lost[0])

@@ -101,7 +101,7 @@ class Network:
     def passes(self, sender: str, receiver: str) -> bool:
         """Decide whether a packet gets through, given the partitions and the loss rate."""
         if (sender, receiver) in self.cut:
-            self.faults["dropped at a cut"] += 1
+            self.faults["dropped by a partition"] += 1
             return False
         if self.random.random() < self.loss_rate:
             self.faults["lost"] += 1
@@ -123,7 +123,7 @@ class Network:
     def spoils(self) -> bool:
         """Decide whether a snapshot chunk is corrupted in transit."""
         is_spoilt = self.random.random() < self.chunk_corruption_rate
-        self.faults["chunk spoilt"] += is_spoilt
+        self.faults["chunk corrupted"] += is_spoilt
         return is_spoilt
 
     def snapshot_receiver(self, address: str) -> SnapshotEndpoint | None:
@@ -366,7 +366,7 @@ class _Stream:
             return messages
         for message, seconds in zip(messages, detours, strict=True):
             if seconds:
-                self._network.faults["took a detour"] += 1
+                self._network.faults["delayed"] += 1
                 self._post([message], self._network.delay_seconds() + seconds)
         return [message for message, seconds in zip(messages, detours, strict=True) if not seconds]
 

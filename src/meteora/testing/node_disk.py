@@ -99,7 +99,7 @@ class SimulatedNodeDisk(NodeDisk):
             )
         except Corruption as error:
             if not machine.disk.has_corrupted_read:
-                cluster.invariants.fail("a whole log opens", f"{machine.name}: {error}")
+                cluster.invariants.fail("an intact log opens", f"{machine.name}: {error}")
             raise
         with closing(log):
             yield log

@@ -83,7 +83,9 @@ async def check_idle(apis: Apis) -> None:
         if after == before and steps <= (IDLE_STEPS + IDLE_STEPS_PER_PEER * (nodes - 1)) * QUIET_SECONDS * nodes:
             return
         if cluster.loop.now > give_up_at:
-            raise Violation(f"an idle cluster goes quiet: {steps} callbacks led from {before} to {after}")
+            raise Violation(
+                f"an idle cluster goes quiet: {steps} callbacks ran, and the counters went from {before} to {after}"
+            )
 
 
 class _Activity(NamedTuple):

@@ -75,7 +75,7 @@ class Replay:
                 expected = WriteResult(entry.index, model.revision, effect)
             if result is None or result._replace(replaced=None, command_value=None) != expected:
                 what = f"{command.kind.name} at {entry.index} returned {result}, but the model returned {expected}"
-                self.fail("the keyspace is what the log says", what)
+                self.fail("command results match the model", what)
 
     def _do_without_revisions(self, command: Command) -> None:
         match command.kind:

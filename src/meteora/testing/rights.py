@@ -174,7 +174,7 @@ class Rights:
         network.cut |= out | back
         # Lease reads do not tolerate this much clock skew.
         process.set_clock_rate(1.0 if self._cluster.lease_reads else SLOW_RATE)
-        self._cluster.faults["late member"] += 1
+        self._cluster.faults["lagging member"] += 1
 
         def heal_partition() -> None:
             network.cut -= out | back

@@ -79,10 +79,10 @@ def _failure_text(report: Report, seconds: float, story: str) -> str:
     """Describe a failure, with the shortest failing run found and the command that reproduces it."""
     least, least_seconds = shortest(report, seconds, partial(_run, report.seed, story))
     return (
-        f"seed {report.seed} breaks: {report.invariant}\n"
+        f"seed {report.seed} violates: {report.invariant}\n"
         f"  {least.summary}\n"
         f"  shortest prefix found that fails: {least_seconds:g} virtual seconds of faults; it fails at "
         f"{least.virtual_seconds:.6f}, step {least.steps}\n"
-        f"  again: python -m meteora.testing --first-seed {report.seed} --seconds {least_seconds:g} --trace trace.txt"
+        f"  rerun: python -m meteora.testing --first-seed {report.seed} --seconds {least_seconds:g} --trace trace.txt"
         + (f" --story {story}" if story else "")
     )

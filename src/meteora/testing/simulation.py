@@ -212,7 +212,7 @@ class Simulation:
         for _ in range(machines):
             cluster.add_machine()
         if self._story is None and random.random() < 0.5:
-            await finish(cluster, bootstrap_together(cluster), "founding")
+            await finish(cluster, bootstrap_together(cluster), "bootstrap")
         else:
             for machine in cluster.machines.values():
                 machine.start(joins=machine.node_id > 1)

@@ -216,7 +216,7 @@ class _Call:
 
     async def write(self, part: peer_pb2.SnapshotPart) -> None:
         if self._answers.is_ended:
-            raise asyncio.InvalidStateError("the call is over")
+            raise asyncio.InvalidStateError("the call has already finished")
         if part.data and self._line.spoils():
             part.data = bytes([part.data[0] ^ 1]) + part.data[1:]
         self._pipe.send(len(part.data), partial(self._out.carry, self._line.loop.outside, self._arrive, part))

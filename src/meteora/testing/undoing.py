@@ -85,7 +85,10 @@ class Undos:
             values, latest = self._values(request), self._replay.revision
             changed = {key for key in values if _is_changed(self._model, key, request.planned_at, latest)}
             if not changed.issuperset(reply.conflicts) or bool(values) != bool(reply.conflicts):
-                self._fail(f"{request} is refused for {reply.conflicts}, and others have changed {changed}")
+                self._fail(
+                    f"{request} reported the conflicts {reply.conflicts}, but the keys changed since the plan are "
+                    f"{changed}"
+                )
 
     def check_revisions(self) -> None:
         """Check at the end of a run that each unexplained revision matches an undo with an unknown outcome."""
@@ -116,7 +119,7 @@ class Undos:
         return is_as_planned and {key: new and new.value for key, new, _ in changes} == self._values(request)
 
     def _fail(self, what: str) -> NoReturn:
-        self._replay.fail("an undo is all of its plan, or nothing", what)
+        self._replay.fail("an undo applies its plan atomically", what)
 
 
 class UndoClient(EtcdClient):

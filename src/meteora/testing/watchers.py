@@ -113,7 +113,7 @@ class _Watch:
     def _take_events(self, events: Sequence[kv_pb2.Event], header_revision: int) -> None:
         last_revision = events[-1].kv.mod_revision
         if header_revision < last_revision:
-            self._fail(f"the header of revision {header_revision} comes with the later events {events}")
+            self._fail(f"a response at revision {header_revision} contains later events: {events}")
         expected = list(self.missing(last_revision)) if last_revision <= self._keyspace.revision else []
         model, first_revision = self._keyspace.model, events[0].kv.mod_revision
         if list(events) != expected and model is not None and first_revision <= model.compacted:
@@ -138,7 +138,7 @@ class _Watch:
         self.request.start_revision = response.compact_revision
 
     def _fail(self, what: str) -> NoReturn:
-        self._keyspace.fail("watches see what the log says", f"{self.request}: {what}")
+        self._keyspace.fail("watch events match the model", f"{self.request}: {what}")
 
 
 class Watcher:
@@ -228,7 +228,7 @@ class Watcher:
         # Several progress requests may share one response.
         if not self._asked_at or response.header.revision < self._asked_at.popleft():
             self._cluster.keyspace.fail(
-                "watches see what the log says", f"unrequested or stale progress notification: {response}"
+                "watch events match the model", f"unrequested or stale progress notification: {response}"
             )
         for watch_id in created:
             self._watches[watch_id].check_progress(response.header.revision)
