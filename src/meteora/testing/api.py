@@ -27,7 +27,7 @@ from meteora.testing.peer_calls import SimulatedDialler
 from meteora.transport.interface import Identity
 
 REQUEST_SECONDS: Final = 7.0
-"""Request timeout in seconds, the same as a node's default."""
+"""Request timeout of the simulated nodes, in seconds."""
 
 LEADER_SECONDS: Final = 2.0
 """Timeout in seconds for the leader to handle a forwarded lease request."""
@@ -58,7 +58,7 @@ class Context:
         return "simulated:1"
 
     def time_remaining(self) -> float | None:
-        """Return the seconds until the deadline."""
+        """Return the seconds until the deadline, or None if there is no deadline."""
         return None if self._deadline is None else self._deadline - asyncio.get_running_loop().time()
 
 

@@ -42,7 +42,7 @@ class BatchingClient:
 
     async def _work(self) -> None:
         random = self._cluster.random
-        # Bursts overlap, so that new requests meet batches in progress and retries.
+        # Bursts overlap, so that new requests run concurrently with in-flight batches and retries.
         tasks = []
         while not self._is_stopping:
             for _ in range(random.randint(*BURST_OPERATIONS)):

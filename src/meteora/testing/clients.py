@@ -1,8 +1,8 @@
 """Clients that read and write a few keys, retry like the real client, and record their results.
 
 A retried write keeps its request id, and is flagged as a retry after an attempt with an unknown outcome. Anonymous
-clients send no request ids, so they stop after such an attempt. Each operation ends with the outcome that a user would
-see: applied, definitely not applied, or unknown.
+clients send no request ids, so they do not retry after such an attempt. Each operation ends with the outcome that a
+user would see: applied, definitely not applied, or unknown.
 
 A client with `is_crowd` simulates many short-lived clients with one write each. Occasionally one of them delays a retry
 until the state machines have evicted its session.

@@ -81,7 +81,7 @@ class Directory:
         self.auto_replace = False
         """Whether the node has `--auto-replace`. Cleared once the node has replaced its old instance."""
         self.successor: Directory | None = None
-        """The directory that requested to replace this one. The machine switches to it after this one's removal."""
+        """The directory that is waiting to replace this one. The machine switches to it after this one's removal."""
 
 
 class Machine:

@@ -34,7 +34,7 @@ class Conditions:
     quota_bytes: int = 0
     """Quota of each node; 0: none."""
     disk_bytes: int = 0
-    """Bytes of state at which a disk is low on space; 0: never."""
+    """The state size in bytes at which a disk is low on space; 0 means unlimited."""
     history_seconds: float = 0.0
     """Seconds of history that the leader keeps; 0: the default."""
     value_bytes: int = 100
@@ -45,7 +45,7 @@ class Conditions:
 
     @property
     def space_bytes(self) -> int:
-        """Bytes of state at which the cluster refuses puts; 0: it never does."""
+        """The state size in bytes at which the cluster rejects puts; 0 means unlimited."""
         return self.quota_bytes or self.disk_bytes
 
     @classmethod

@@ -91,7 +91,7 @@ class DirectoryFaults:
         return [each for each in others if each.is_up or not each.directory.is_removed]
 
     def _is_known_stale(self, machine: Machine, copy: Directory) -> bool:
-        """Return whether each peer has stored that the member has an entry which the copy lacks."""
+        """Return whether every peer has recorded a commit index for the member beyond the copy's last index."""
         known = (read_promises(each.disk.root).get(copy.instance_id, (0, 0, 0)) for each in self._peers(machine))
         return all(committed_index > copy.disk.last_index for _, committed_index, _ in known)
 

@@ -1,7 +1,7 @@
 """Clients that use etcd's API on random nodes: keys, ranges, transactions, history and leases.
 
-A standard etcd client never resends a write, so a lost response leaves the outcome unknown. Some of these clients add
-Meteora's request ids, which make retries safe.
+A standard etcd client does not resend a write that may have been applied, so a lost response leaves the outcome
+unknown. Some of these clients add Meteora's request ids, which make retries safe.
 """
 
 import asyncio
@@ -77,7 +77,7 @@ class EtcdClient:
 
     def __init__(self, apis: Apis, number: int, answers: Answers) -> None:
         self.requests = 0
-        """Number of requests sent."""
+        """Number of requests sent, excluding retries, logins and permission probes."""
         self._cluster = apis.cluster
         self._random = self._cluster.random
         self._answers = answers

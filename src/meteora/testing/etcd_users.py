@@ -31,7 +31,7 @@ class EtcdUsers:
 
     @property
     def requests(self) -> int:
-        """The total number of requests that the clients have sent."""
+        """The sum of `EtcdClient.requests` over all clients."""
         return sum(client.requests for client in self._clients)
 
     async def stop(self) -> None:

@@ -79,7 +79,7 @@ class Nemesis:
             directories.wipe,
         ]
         self.kinds = {fault.__name__.replace("_", " "): fault for fault in kinds}
-        """All kinds of faults, by their names."""
+        """All fault kinds by name."""
         if only:
             chosen = [name for name in self.kinds if name in only]
         elif self._random.random() < LATE_ANSWERS_RATE:

@@ -50,7 +50,7 @@ def lacks_login(result: object) -> bool:
 
 
 class EtcdLogin:
-    """The token of one client of etcd's API."""
+    """The login token of one etcd API client."""
 
     def __init__(self, pool: SimulatedPool, name: str = USER) -> None:
         self._pool = pool

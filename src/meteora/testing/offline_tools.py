@@ -71,7 +71,7 @@ class _FollowedStateMachine(StateMachine):
 
 @contextmanager
 def _on_disk_of(cluster: Cluster, machine: Machine) -> Iterator[None]:
-    """Let a tool find the simulated log and databases, and run its own event loops."""
+    """Redirect a tool to the simulated log and databases, and let it run its own event loops."""
     disk, random = machine.disk, cluster.random
     thread = _InstantThread(disk, random)
 

@@ -48,9 +48,10 @@ class ReplicationFaults:
         await reading
 
     async def leave_behind(self) -> None:
-        """Kill or partition a machine until it needs a snapshot, for at most about `LONGEST_SECONDS`.
+        """Kill or partition a machine, and wait up to `LONGEST_SECONDS` until it needs a snapshot.
 
-        In half of the cases, also schedule a power loss during the machine's snapshot operations.
+        Then heal the partition, or restart the machine after a random delay. In half of the cases, also schedule a
+        power loss during the machine's snapshot operations.
         """
         machine = self._random.choice(list(self._cluster.machines.values()))
         last_index = machine.disk.last_index

@@ -81,7 +81,7 @@ class Report:
 
     @property
     def invariant(self) -> str:
-        """The name of the violated invariant; empty if the run passed."""
+        """The violated invariant's name, or "no <exception type>" for other failures; empty if the run passed."""
         if isinstance(self.failure, Violation):
             return str(self.failure).partition(":")[0]
         return "" if self.failure is None else f"no {type(self.failure).__name__}"

@@ -27,7 +27,7 @@ KEEPALIVE_SECONDS: Final = (0.1, 4.0)
 """Minimum and maximum seconds until both ends detect a broken call. Real nodes detect it with keepalive pings."""
 
 PIECES_PER_CHUNK: Final = 16
-"""Divisor that sets a piece's minimum size relative to the chunk read, because each piece rereads the disk."""
+"""A piece is at least the size of the chunk read divided by this number, because each piece rereads the disk."""
 
 
 class Line(Medium, Protocol):

@@ -1,6 +1,6 @@
-"""The operating system as the product sees it in a simulation: wall clock, random secrets, renames and fsyncs.
+"""The simulated operating system: wall clock, random secrets, renames and fsyncs.
 
-The product calls these directly, so the simulation replaces them in the product's modules while a run lasts.
+Production code calls these directly, so the simulation patches them in its modules for the duration of a run.
 """
 
 import os
@@ -26,7 +26,7 @@ _PACKAGES: Final = tuple(
 
 @contextmanager
 def replaced(*pairs: tuple[object, object]) -> Iterator[None]:
-    """Replace the first object of each pair by the second, in all modules of a node that have it."""
+    """Patch the loaded modules of `_PACKAGES` within the block, given (original, replacement) pairs."""
     replacements = {id(original): replacement for original, replacement in pairs}
     with ExitStack() as patches:
         for module in [module for name, module in sys.modules.items() if name.startswith(_PACKAGES)]:
@@ -37,7 +37,7 @@ def replaced(*pairs: tuple[object, object]) -> Iterator[None]:
 
 @contextmanager
 def simulated_system(cluster: Cluster) -> Iterator[None]:
-    """Give the product the time, the random numbers and the disks of a simulated cluster."""
+    """Make production code use the simulated cluster's wall clock, random generator and disks."""
     random, wall_clock = cluster.random, cluster.loop.wall_clock
 
     def disk_of(path: Path) -> Disk:

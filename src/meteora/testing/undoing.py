@@ -57,7 +57,7 @@ class Undos:
         self._replay = replay
         self.first_revision = replay.revision
         self._done: dict[int, history_pb2.UndoReq] = {}
-        """The acknowledged undos, by the revisions that they made."""
+        """The acknowledged undos, by the revision that each created."""
         self._unknown: list[history_pb2.UndoReq] = []
 
     @property
