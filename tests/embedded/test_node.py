@@ -234,7 +234,7 @@ def test_lingering_node_is_reused_unless_settings_differ(tmp_path):
         pid = node.pid
     with Node(tmp_path, id=1, **ANY_PORTS) as node:
         assert node.pid == pid
-        with pytest.raises(ConfigurationError, match="lease_reads is False there and True here"):
+        with pytest.raises(ConfigurationError, match="lease_reads is False for the running node but True here"):
             Node(tmp_path, lease_reads=True, **ANY_PORTS)
     with Node(tmp_path, lease_reads=True, linger_seconds=0, **ANY_PORTS) as node:
         assert node.pid != pid

@@ -124,7 +124,7 @@ def test_only_root_changes_the_cluster(secured: Secured) -> None:
 
 
 def test_certificate_of_no_user_is_denied_with_its_name(secured: Secured) -> None:
-    with secured.client("stranger") as client, pytest.raises(PermissionDenied, match="'stranger' names no user"):
+    with secured.client("stranger") as client, pytest.raises(PermissionDenied, match="'stranger' matches no user"):
         client.put("app/a", "1")
 
 

@@ -137,7 +137,7 @@ def test_leader_moves_no_member_for_a_second_process(trio: ServedCluster, host: 
     request = join_request(host.elsewhere(member.config), member.node.settings.instance_id)
     request.run_id = 1
     code, details, _ = refusal_of(lambda: trio.leader.peer.Join(request, timeout=CALL_SECONDS))
-    assert (code, "another process runs as node" in details) == (grpc.StatusCode.UNAVAILABLE, True)
+    assert (code, "another process is running as node" in details) == (grpc.StatusCode.UNAVAILABLE, True)
 
 
 def test_copy_of_a_stopped_member_takes_its_place(trio: ServedCluster, host: Host) -> None:

@@ -80,7 +80,7 @@ def test_a_voter_with_the_option_warns(
     with served_node(leader.thread, replace(joining, learner=False)) as node:
         wait_until(lambda: 2 in node.node.members.configuration.voters, "the node votes")
     with served_node(leader.thread, joining):
-        wait_until(lambda: "votes despite --learner" in caplog.text, "the node has warned")
+        wait_until(lambda: "is a voter despite --learner" in caplog.text, "the node has warned")
 
 
 def test_a_replica_founds_no_cluster(tmp_path: Path, free_port: Callable[[], int], loop_thread: LoopThread) -> None:

@@ -106,7 +106,7 @@ def pair(named):
     ("difference", "cause"),
     [
         ({"cluster_token": "production"}, "a different --initial-cluster-token"),
-        ({"initial_cluster": ()}, "lacks this node"),
+        ({"initial_cluster": ()}, "does not list this node"),
     ],
     ids=["token", "list"],
 )

@@ -29,7 +29,7 @@ def test_all_conditions_at_once_repeat_with_their_seed() -> None:
     for trace in traces:
         report = Simulation(1, write_trace=trace.append, story=story).run()
         assert report.summary == ""
-        assert {"recover", "restore", "founds anew", "full store"} <= report.faults.keys()
+        assert {"recover", "restore", "second bootstrap", "full store"} <= report.faults.keys()
     assert traces[0] == traces[1]
 
 

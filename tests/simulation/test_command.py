@@ -24,7 +24,7 @@ def test_runs_without_a_failure_are_summed_up(capsys: pytest.CaptureFixture[str]
 
 def test_story_takes_the_place_of_the_faults(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["--story", "rights", "--seconds", "3"]) == 0
-    assert "late member 1" in capsys.readouterr().out
+    assert "lagging member 1" in capsys.readouterr().out
 
 
 def test_runs_side_by_side_come_to_the_same(capsys: pytest.CaptureFixture[str]) -> None:
@@ -43,7 +43,7 @@ def test_what_makes_no_sense_is_refused(words: list[str]) -> None:
 def test_what_is_said_of_a_failure_travels_between_processes() -> None:
     with MISTAKE():
         outcome = outcome_of(5.0, 1)
-    assert outcome.failure_text.startswith("seed 1 breaks: acknowledged means durable\n")
+    assert outcome.failure_text.startswith("seed 1 violates: acknowledged means durable\n")
     assert pickle.loads(pickle.dumps(outcome)) == outcome
 
 
@@ -53,8 +53,8 @@ def test_a_failing_run_is_named_with_what_it_breaks_and_a_shorter_command_that_s
     with MISTAKE():
         assert main(["--first-seed", "1", "--seconds", "20"]) == 1
         output = capsys.readouterr().out
-        assert output.startswith("seed 1 breaks: acknowledged means durable\n")
-        shorter = re.search(r"again: python -m meteora.testing (--first-seed 1 --seconds (\S+)) --trace", output)
+        assert output.startswith("seed 1 violates: acknowledged means durable\n")
+        shorter = re.search(r"rerun: python -m meteora.testing (--first-seed 1 --seconds (\S+)) --trace", output)
         assert shorter is not None
         assert float(shorter[2]) < 20
         assert main(shorter[1].split()) == 1

@@ -11,7 +11,7 @@ from meteora.testing.simulation import Simulation, Story
     ("fault", "outcome"),
     [
         ("copy directory", "copy refused"),
-        ("roll back", "old copy stopped"),
+        ("roll back", "stale copy stopped"),
         ("roll back", "corrupt state set aside"),
         ("wipe", "replaced"),
     ],

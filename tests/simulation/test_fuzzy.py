@@ -105,7 +105,7 @@ def test_leaders_that_are_cut_off_one_after_the_other_with_or_without_company(co
 
     report = told(story)
     assert report.faults["leader cut off"] == 6
-    assert report.faults["dropped at a cut"] > 100
+    assert report.faults["dropped by a partition"] > 100
     assert report.leaders > 6
 
 
@@ -122,7 +122,7 @@ def test_votes_that_some_nodes_have_sent_or_received_late(end: str) -> None:
 
     report = told(story)
     assert report.faults["leader cut off"] == 6
-    assert report.faults["took a detour"] > 30
+    assert report.faults["delayed"] > 30
 
 
 def test_members_that_are_removed_and_added_again_and_again() -> None:
@@ -169,4 +169,4 @@ def test_a_node_that_was_removed_while_it_was_cut_off_disturbs_nobody_when_it_co
 
     report = told(story)
     assert report.faults["removed"] == 1
-    assert report.faults["dropped at a cut"] > 10
+    assert report.faults["dropped by a partition"] > 10

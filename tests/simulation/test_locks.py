@@ -19,7 +19,7 @@ def test_locks_and_watches_keep_their_promises_under_faults(seed: int) -> None:
 def test_shared_locks_keep_their_limits_under_faults(kind: Kind) -> None:
     report = Simulation(1, story=lock_story(10.0, kind)).run()
     assert report.summary == ""
-    assert report.faults["holders together"]
+    assert report.faults["concurrent holders"]
 
 
 def test_lock_service_and_clients_exclude_each_other() -> None:

@@ -93,7 +93,7 @@ def test_partitions_of_every_kind() -> None:
     report = told(breaking("split", "isolate", "cut one way", "flap"))
     for fault in ("split", "isolate", "cut one way", "flap"):
         assert report.faults[fault] > 2
-    assert report.faults["dropped at a cut"] > 10
+    assert report.faults["dropped by a partition"] > 10
 
 
 def test_snapshots_all_the_time_of_which_some_chunks_are_spoilt() -> None:
@@ -108,7 +108,7 @@ def test_snapshots_all_the_time_of_which_some_chunks_are_spoilt() -> None:
     # Seed 1 draws long values, so that a snapshot with spoilt chunks takes minutes.
     report = told(story, snapshot_catchup_entries=1, seed=2)
     assert report.faults["left behind"] == 6
-    assert report.faults["chunk spoilt"] > 5
+    assert report.faults["chunk corrupted"] > 5
     assert report.snapshots >= 6
 
 

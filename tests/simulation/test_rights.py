@@ -14,7 +14,7 @@ from tests.simulation.telling import tell
 def test_rights_end_at_late_members(seed: int) -> None:
     report = Simulation(seed, story=rights_story(2 * TURN_SECONDS)).run()
     assert report.summary == ""
-    assert report.faults["late member"] == 2
+    assert report.faults["lagging member"] == 2
 
 
 @pytest.mark.long

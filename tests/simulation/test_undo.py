@@ -41,4 +41,4 @@ def test_undo_is_all_of_its_plan_or_nothing() -> None:
 
 def test_undo_in_two_writes_is_found() -> None:
     with UNDO_MUTANTS["makes an undo in two writes"]():
-        assert any(run(seed)[0].invariant == "an undo is all of its plan, or nothing" for seed in range(20))
+        assert any(run(seed)[0].invariant == "an undo applies its plan atomically" for seed in range(20))

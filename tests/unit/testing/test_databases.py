@@ -117,7 +117,7 @@ def test_a_table_that_is_damaged_is_found_to_be_none(tmp_path: Path, damage: Cal
     disk = new_disk(tmp_path)
     table = write_table(disk, tmp_path / "table", PAIRS)
     table.write_bytes(damage(table.read_bytes()))
-    with pytest.raises(Corruption, match="fails its checksum"):
+    with pytest.raises(Corruption, match="checksum mismatch"):
         opened(disk).ingest(table)
 
 

@@ -138,7 +138,7 @@ def test_two_nodes_that_speak_as_the_leader_of_one_term_are_reported(
 ) -> None:
     one, two, _ = nodes
     seen.sent(one, one.says(kind))
-    with pytest.raises(Violation, match="one leader sends in a term: n2#1"):
+    with pytest.raises(Violation, match="only the leader sends leader messages: n2#1"):
         seen.sent(two, two.says(kind))
 
 
@@ -155,14 +155,14 @@ def test_a_leader_without_the_votes_of_the_old_voters_is_reported(seen: Invarian
     leader.configuration = Configuration(voters=frozenset({1, 2}), outgoing=frozenset({1, 3, 4}))
     elect(seen, leader, nodes[1:])
     leader.term = 2
-    with pytest.raises(Violation, match=r"a leader has the votes of a majority: n1#1 leads .* votes of \[1, 2\]"):
+    with pytest.raises(Violation, match=r"a leader has the votes of a majority: n1#1 leads .* votes from \[1, 2\]"):
         elect(seen, leader, nodes[1:2])
 
 
 def test_a_node_that_speaks_for_another_one_that_leads_is_reported(seen: Invariants, nodes: list[Node]) -> None:
     one, two, _ = nodes
     elect(seen, one, nodes[1:])
-    with pytest.raises(Violation, match="one leader sends in a term: n2#1"):
+    with pytest.raises(Violation, match="only the leader sends leader messages: n2#1"):
         seen.sent(two, two.says(MessageKind.APPEND))
 
 
@@ -172,7 +172,7 @@ def test_a_node_that_speaks_for_another_one_that_leads_is_reported(seen: Invaria
 def test_entries_that_differ_under_one_index_and_term_are_reported(seen: Invariants, nodes: list[Node]) -> None:
     one, two, _ = nodes
     seen.appended(one, entries_of(1, data=b"a"), 0, HardState(1))
-    with pytest.raises(Violation, match="log matching: n2#1 holds another 1@1"):
+    with pytest.raises(Violation, match="log matching: n2#1 has a conflicting entry 1@1"):
         seen.appended(two, entries_of(1, data=b"b"), 0, HardState(1))
 
 
@@ -181,7 +181,7 @@ def test_founder_may_repeat_a_lost_first_write(seen: Invariants, nodes: list[Nod
     founder, follower, _ = nodes
     seen.appended(founder, entries_of(1, data=b"level 2"), 0, HardState(1))
     seen.appended(founder, entries_of(1, data=b"level 3"), 0, HardState(1))
-    with pytest.raises(Violation, match="log matching: n2#1 holds another 1@1"):
+    with pytest.raises(Violation, match="log matching: n2#1 has a conflicting entry 1@1"):
         seen.appended(follower, entries_of(1, data=b"level 2"), 0, HardState(1))
 
 
@@ -189,19 +189,19 @@ def test_founder_that_changes_a_stored_entry_is_reported(seen: Invariants, nodes
     founder = nodes[0]
     seen.appended(founder, entries_of(1, data=b"a"), 0, HardState(1))
     founder.holds(*entries_of(1, data=b"a"))
-    with pytest.raises(Violation, match="log matching: n1#1 holds another 1@1"):
+    with pytest.raises(Violation, match="log matching: n1#1 has a conflicting entry 1@1"):
         seen.appended(founder, entries_of(1, data=b"b"), 0, HardState(1))
 
 
 def test_equal_entries_after_different_ones_are_reported(seen: Invariants, nodes: list[Node]) -> None:
     one, two, _ = nodes
     seen.appended(one, entries_of(1, 3), 0, HardState(3))
-    with pytest.raises(Violation, match="log matching: n2#1 holds another 2@3"):
+    with pytest.raises(Violation, match="log matching: n2#1 has a conflicting entry 2@3"):
         seen.appended(two, entries_of(2, 3), 0, HardState(3))
 
 
 def test_an_entry_of_a_term_that_is_yet_to_come_is_reported(seen: Invariants, nodes: list[Node]) -> None:
-    with pytest.raises(Violation, match="log matching: n1#1 writes term 2 in 1"):
+    with pytest.raises(Violation, match="log matching: n1#1 writes an entry of term 2 in term 1"):
         seen.appended(nodes[0], entries_of(2), 0, HardState(1))
 
 
@@ -238,7 +238,7 @@ def test_an_entry_of_an_earlier_term_that_is_committed_by_counting_is_reported(
     leader.term = 2
     elect(seen, leader, nodes[1:])
     leader.log = log_of(*entries_of(1), committed=1)
-    with pytest.raises(Violation, match="only the current term commits by counting: n1#1"):
+    with pytest.raises(Violation, match="a leader directly commits only entries of its own term: n1#1"):
         seen.check_member(leader)
 
 
@@ -247,7 +247,7 @@ def test_an_entry_that_is_committed_on_the_disk_of_a_minority_is_reported(seen: 
     leader.holds(*entries_of(1))
     elect(seen, leader, nodes[1:])
     leader.log = log_of(*entries_of(1), committed=1)
-    with pytest.raises(Violation, match=r"committed means durable on a majority: n1#1 commits 1@1, on disk at \[1\]"):
+    with pytest.raises(Violation, match=r"committed means durable on a majority: n1#1 commits 1@1, .* nodes \[1\]"):
         seen.check_member(leader)
 
 
@@ -258,21 +258,21 @@ def test_an_entry_that_is_committed_without_the_old_voters_is_reported(seen: Inv
         node.holds(*entries_of(1))
     elect(seen, leader, [two, three])
     leader.log = log_of(*entries_of(1), committed=1)
-    with pytest.raises(Violation, match=r"committed means durable on a majority: n1#1 .* on disk at \[1, 2\]"):
+    with pytest.raises(Violation, match=r"committed means durable on a majority: n1#1 .* on nodes \[1, 2\]"):
         seen.check_member(leader)
 
 
 def test_marks_of_a_log_that_are_out_of_order_are_reported(seen: Invariants, nodes: list[Node]) -> None:
     commit(seen, nodes, 1, 1)
     nodes[0].log.applied = 3
-    with pytest.raises(Violation, match="applied within committed within the log: n1#1: applied=3 committed=2"):
+    with pytest.raises(Violation, match="applied <= committed <= last index: n1#1: applied=3 committed=2"):
         seen.check_member(nodes[0])
 
 
 def test_a_commit_index_beyond_the_end_of_the_log_is_reported(seen: Invariants, nodes: list[Node]) -> None:
     commit(seen, nodes, 1, 1)
     nodes[0].log.committed = 3
-    with pytest.raises(Violation, match="applied within committed within the log: n1#1: applied=2 committed=3"):
+    with pytest.raises(Violation, match="applied <= committed <= last index: n1#1: applied=2 committed=3"):
         seen.check_member(nodes[0])
 
 
@@ -284,7 +284,7 @@ def test_a_term_a_commit_index_or_an_applied_index_that_falls_is_reported(
     node = nodes[0]
     node.log = log_of(*entries_of(1, 2), committed=1 + (mark != "committed"), applied=1 + (mark == "term"))
     node.term -= mark == "term"
-    with pytest.raises(Violation, match=r"nothing goes back: n1#1: .* from \(2, 2, 2\)"):
+    with pytest.raises(Violation, match=r"terms and indexes never decrease: n1#1: .* from \(2, 2, 2\)"):
         seen.check_member(node)
 
 
@@ -299,7 +299,7 @@ def test_a_second_vote_in_a_term_is_reported_although_the_node_was_restarted(
     seen.sent(voter, voter.says(MessageKind.VOTE_RESPONSE, to=2))
     seen.restarted(voter)
     voter.holds(vote=3)
-    with pytest.raises(Violation, match="one vote a term: n1#1 votes for 3 after 2 in term 1"):
+    with pytest.raises(Violation, match="one vote per term: n1#1 votes for 3 after 2 in term 1"):
         seen.sent(voter, voter.says(MessageKind.VOTE_RESPONSE, to=3))
 
 
@@ -307,7 +307,7 @@ def test_a_candidate_that_has_voted_for_another_one_is_reported(seen: Invariants
     candidate = nodes[0]
     candidate.holds(vote=2)
     seen.sent(candidate, candidate.says(MessageKind.VOTE_RESPONSE, to=2))
-    with pytest.raises(Violation, match="one vote a term: n1#1 votes for 1 after 2 in term 1"):
+    with pytest.raises(Violation, match="one vote per term: n1#1 votes for 1 after 2 in term 1"):
         seen.sent(candidate, candidate.says(MessageKind.VOTE))
 
 
@@ -325,7 +325,7 @@ def test_a_term_that_falls_over_a_restart_is_reported(seen: Invariants, nodes: l
     seen.sent(node, node.says(MessageKind.VOTE_RESPONSE, to=2))
     seen.restarted(node)
     node.term = 4
-    with pytest.raises(Violation, match="terms never decrease: n1#1 spoke in term 5, is in 4"):
+    with pytest.raises(Violation, match="never decrease: n1#1 sent a message in term 5, but restarted in term 4"):
         seen.restarted(node)
 
 
@@ -333,7 +333,9 @@ def test_an_entry_that_is_acknowledged_and_not_on_the_disk_is_reported(seen: Inv
     node = nodes[0]
     node.holds(*entries_of(1))
     seen.sent(node, node.says(MessageKind.APPEND_RESPONSE, index=1))
-    with pytest.raises(Violation, match="acknowledged means durable: n1#1 acknowledges 2, its disk ends at 1"):
+    with pytest.raises(
+        Violation, match="acknowledged means durable: n1#1 acknowledges 2, but its durable log ends at 1"
+    ):
         seen.sent(node, node.says(MessageKind.APPEND_RESPONSE, index=2))
 
 
@@ -430,7 +432,7 @@ def test_a_write_that_is_acknowledged_and_was_never_applied_is_reported(seen: In
 
 def test_a_read_that_does_not_see_what_was_committed_is_reported(seen: Invariants, nodes: list[Node]) -> None:
     seen.was_read(nodes[0], 5, committed_index=5)
-    with pytest.raises(Violation, match="a read sees what was committed before: n1#1 has answered from 4, and 5 was"):
+    with pytest.raises(Violation, match="a read sees all earlier commits: n1#1 served a read at index 4, but 5 was"):
         seen.was_read(nodes[0], 4, committed_index=5)
 
 
@@ -449,7 +451,7 @@ def test_states_that_differ_at_one_applied_index_are_reported(seen: Invariants, 
 
 def test_a_log_that_is_cut_where_it_is_not_committed_is_reported(seen: Invariants, nodes: list[Node]) -> None:
     commit(seen, nodes, 1, 1)
-    with pytest.raises(Violation, match="committed before compacted: n1#1 begins its log after 3@1; 2 is committed"):
+    with pytest.raises(Violation, match=r"committed before compacted: n1#1 .* up to 3@1; the commit index is 2"):
         seen.cut(nodes[0], Base(3, 1), None)
 
 
@@ -464,20 +466,20 @@ def test_a_log_that_begins_beyond_what_is_committed_is_reported(seen: Invariants
 
 def test_a_log_that_is_cut_beyond_what_the_state_would_survive_is_reported(seen: Invariants, nodes: list[Node]) -> None:
     commit(seen, nodes, 1, 1)
-    with pytest.raises(Violation, match=r"compacted entries are in the state: n1#1 cuts its log at 2, .* up to 0"):
+    with pytest.raises(Violation, match=r"compacted entries are in the state: n1#1 .* log up to 2, .* up to 0"):
         seen.cut(nodes[0], Base(2, 1), None)
 
 
 def test_a_snapshot_of_what_is_not_committed_is_reported(seen: Invariants, nodes: list[Node]) -> None:
     commit(seen, nodes, 1, 1)
     seen.installs(nodes[1], 2, 1, applied_index=0)
-    with pytest.raises(Violation, match="committed before compacted: n2#1 begins its log after 2@2"):
+    with pytest.raises(Violation, match="committed before compacted: n2#1 compacts its log up to 2@2"):
         seen.installs(nodes[1], 2, 2, applied_index=0)
 
 
 def test_a_snapshot_over_a_newer_state_is_reported(seen: Invariants, nodes: list[Node]) -> None:
     commit(seen, nodes, 1, 1)
-    with pytest.raises(Violation, match="nothing goes back: n2#1 installs a snapshot at 2 over what it has applied, 2"):
+    with pytest.raises(Violation, match="never decrease: n2#1 installs a snapshot at 2, but has already applied 2"):
         seen.installs(nodes[1], 2, 1, applied_index=2)
 
 

@@ -205,7 +205,7 @@ def test_messages_that_take_a_detour_are_overtaken_by_those_that_were_sent_with_
         assert two.inbox.received == [heartbeat(2), heartbeat(3)]
         await asyncio.sleep(0.5)
         assert two.inbox.received == [heartbeat(2), heartbeat(3), heartbeat(1), heartbeat(1)]
-        assert network.faults["took a detour"] == 2
+        assert network.faults["delayed"] == 2
 
     run(story)
 

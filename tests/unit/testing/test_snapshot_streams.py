@@ -149,7 +149,7 @@ def test_chunks_that_arrive_spoilt_are_sent_again() -> None:
         pair = Pair(network)
         network.chunk_corruption_rate = 0.2
         await pair.send()
-        assert network.faults["chunk spoilt"] > 0
+        assert network.faults["chunk corrupted"] > 0
         assert pair.received.content == CONTENT
 
     run(story)

@@ -125,13 +125,13 @@ def test_of_two_who_add_the_same_one_is_told_so(tmp_path: Path) -> None:
 
 def test_users_are_not_enabled_without_a_root_that_can_log_in(tmp_path: Path) -> None:
     async def story(users: Administration, node: Node) -> None:
-        await refused(users.enable(own()), "there must be a user root")
+        await refused(users.enable(own()), "user root must exist")
         await users.add_user(ROOT, "", own())
         await users.grant_role(ROOT, ROOT, own())
-        await refused(users.enable(own()), "with a password")
+        await refused(users.enable(own()), "also a password")
         await users.change_password(ROOT, "secret", own())
         await users.revoke_role(ROOT, ROOT, own())
-        await refused(users.enable(own()), "a user root with the role root")
+        await refused(users.enable(own()), "have the root role")
         await users.grant_role(ROOT, ROOT, own())
         await users.enable(own())
         assert node.users.is_enabled
@@ -365,8 +365,8 @@ def test_what_makes_no_sense_is_refused_with_the_reason(tmp_path: Path) -> None:
         await refused(users.grant_role("alice", "reader", own()), "there is no role 'reader'")
         await refused(users.revoke_role("alice", "reader", own()), "does not have the role")
         await refused(users.add_role(ROOT, own()), "role 'root' already exists")
-        await refused(users.delete_role(ROOT, own()), "the role root")
-        await refused(users.grant_permission(ROOT, Permission(Access.READ, b"a"), own()), "the role root")
+        await refused(users.delete_role(ROOT, own()), "the root role")
+        await refused(users.grant_permission(ROOT, Permission(Access.READ, b"a"), own()), "the root role")
 
     administered(tmp_path, story)
 
