@@ -265,8 +265,8 @@ class NodeConfig:
         8 << 30,
         "--quota-bytes",
         kind=_DISK_BYTES,
-        meaning="Maximum size of this node's data on disk. While it is exceeded, all nodes reject puts. 0 "
-        "disables the quota.",
+        meaning="Maximum size of this node's data on disk. While a voter exceeds its quota, all nodes reject "
+        "puts. 0 disables the quota.",
     )
     history: str = setting(
         DEFAULT_HISTORY,
@@ -279,8 +279,8 @@ class NodeConfig:
         None,
         "--min-free-bytes",
         kind=_DISK_BYTES,
-        meaning="Minimum free space on this node's disk. Below it, all nodes reject puts. 0 disables the check. "
-        "Default: 5 % of the disk, from 256 MiB to 1 GiB, but at most a quarter of the disk.",
+        meaning="Minimum free space on this node's disk. While a voter has less, all nodes reject puts. 0 "
+        "disables the check. Default: 5 % of the disk, from 256 MiB to 1 GiB, but at most a quarter of the disk.",
     )
     max_connections: int = setting(
         10_000,

@@ -134,7 +134,7 @@ def _only(places: list[Place], timelines: list[ArchiveTimeline]) -> Place:
 def question(reason: str, timelines: list[ArchiveTimeline]) -> ArchiveRefused:
     """Return an error that asks the user to choose one of these timelines."""
     choices = "".join(f"\n  /{each.folder}: cluster {each.cluster_id:016x}, {_span(each)}" for each in timelines)
-    return ArchiveRefused(f"{reason}. Add the timeline that you mean to the location:{choices}")
+    return ArchiveRefused(f"{reason}. Append one of these timelines to the location:{choices}")
 
 
 def _span(timeline: ArchiveTimeline) -> str:

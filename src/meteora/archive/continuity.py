@@ -57,7 +57,7 @@ class CheckedFeed(Feed):
 
 async def _ensure_not_behind(store: EtcdStore, timeline: ArchiveTimeline) -> None:
     if (revision := await store.revision()) < timeline.revision:
-        raise Broken(f"the cluster has gone back from revision {timeline.revision} to {revision}")
+        raise Broken(f"the cluster's revision decreased from {timeline.revision} to {revision}")
     if (await store.ask(AUTH_STATUS, common_pb2.Null())).revision < timeline.users_version:
         raise Broken("the cluster's users and roles were rolled back")
 

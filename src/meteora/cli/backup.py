@@ -222,7 +222,7 @@ def _auth_text(*, is_enabled: bool) -> str:
 
 
 def _write_how_to_start(config: NodeConfig) -> None:
-    write_line(f"Other nodes join it with -p. Start it with: {_start_command(config)}")
+    write_line(f"Other nodes can join this node with -p. Start it with: {_start_command(config)}")
 
 
 def _refuse_if_in_use(source: BufferedReader) -> None:
@@ -260,7 +260,7 @@ def warn_of_passwords(names: Sequence[str]) -> None:
 
 
 def _write_advice(contents: "Contents", config: NodeConfig) -> None:
-    write_line("Start it with meteora etcd and this member's flags, and then the other members with theirs.")
+    write_line("Start it with meteora etcd and this member's flags, then start each other member with its own flags.")
     write_line(
         "Do not restore on the other members: rename etcd's member directory to .member, and keep it for rollback."
     )
@@ -269,7 +269,9 @@ def _write_advice(contents: "Contents", config: NodeConfig) -> None:
             "Without peer certificates, add each member before starting it: etcdctl --user root member add NAME "
             "--peer-urls URL"
         )
-    write_line(f"Or, without etcd's flags, and with -p on the other nodes: {_start_command(config)}")
+    write_line(
+        f"Alternatively, start it without etcd's flags and join the other nodes with -p: {_start_command(config)}"
+    )
     if contents.orphans:
         warn(f"the lease is missing for {plural(contents.orphans, 'key')}: as in etcd, such keys stay until deleted")
     if contents.is_auth_enabled and not contents.has_root_password:

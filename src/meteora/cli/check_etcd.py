@@ -80,7 +80,10 @@ def _check_flags(forecast: "Forecast", command: Sequence[str]) -> NodeConfig | N
     """Add findings about etcd's flags and variables to `forecast`. Return the settings, if given and valid."""
     if not command:
         forecast.obstacles.extend(migration_blockers({}, os.environ))
-        forecast.unseen.append("flags, files and free space: on each member's host, add -- and etcd's command line")
+        forecast.unseen.append(
+            "flags, files and free space: to check them, run this command on each member's host, followed by -- and "
+            "etcd's command line"
+        )
         return None
     forecast.unseen.append("the flags, files and free space of the other members")
     has_program = not command[0].startswith("-") and Path(command[0]).name.startswith("etcd")

@@ -127,7 +127,7 @@ def _unreachable_note(member: "MemberStatus") -> str:
     if member.is_up:
         cause = f"{member.kv_address} {member.failure or 'gave no answer'}".removesuffix(".")
         return f"Node {member.node_id} is up, but not reachable from here: {cause}. Pass a reachable address with -a."
-    return f"Node {member.node_id} is down, or cut off from the nodes that answered."
+    return f"Node {member.node_id} is down, or partitioned from the nodes that responded."
 
 
 def _row(member: "MemberStatus", leader_id: int | None) -> tuple[str, ...]:

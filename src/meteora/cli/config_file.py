@@ -105,7 +105,7 @@ def _syntax_error(path: Path, text: str, message: str) -> str:
     place = re.search(r" \(at (?:line (\d+), column \d+|end of document)\)$", message)
     line = place[1] if place and place[1] else text.rstrip("\n").count("\n") + 1
     reason = message[: place.start()] if place else message
-    return f"{path}:{line}: this is not TOML: {reason}"
+    return f"{path}:{line}: invalid TOML: {reason}"
 
 
 def _line_of(key: str, text: str) -> int:

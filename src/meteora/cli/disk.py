@@ -51,8 +51,8 @@ def write_first_revision(revision: int, **more_json: str) -> None:
     if ahead_seconds > 0:
         minutes = plural(math.ceil(ahead_seconds / 60), "minute")
         write_line(
-            f"That is ahead of the clock: another restore or recovery within {minutes} "
-            "may need --bump-revision to get above it."
+            f"This revision is ahead of the clock: another restore or recovery within {minutes} may need "
+            "--bump-revision to exceed it."
         )
 
 

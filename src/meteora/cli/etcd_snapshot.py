@@ -22,7 +22,8 @@ if TYPE_CHECKING:
     from meteora.offline.to_etcd import Target, Written
 
 _RULE: Final = (
-    "Compare a majority of the voters, all stopped, and use the member with the highest term, then the highest entry."
+    "Stop a majority of the voters and compare them: use the member with the highest term, then the highest entry "
+    "index."
 )
 
 

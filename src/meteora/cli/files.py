@@ -33,4 +33,6 @@ def replaced(file: Path) -> Iterator[BinaryIO]:
         with atomic_writer(place, partial, PRIVATE_FILE) as target:
             yield target
     except OSError as error:
-        raise click.ClickException(f"{file} can't be written: {error.strerror}. No part of it remains") from error
+        raise click.ClickException(
+            f"{file} can't be written: {error.strerror}. No partial file was left behind"
+        ) from error

@@ -161,7 +161,7 @@ def _undo_by_key(client: "Client", plan: "UndoPlan", archived: "ArchiveUndo | No
     from meteora.cli.undo_by_key import earlier_values, undo_by_key  # noqa: PLC0415  slow import
 
     values = archived.earlier_values() if archived else earlier_values(client, plan)
-    write_line(f"Revision {plan.planned_at} has the state before this undo.")
+    write_line(f"The state before this undo is at revision {plan.planned_at}.")
     try:
         kept = undo_by_key(client, plan, values)
     except (RequestError, KeyboardInterrupt):
@@ -173,7 +173,7 @@ def _undo_by_key(client: "Client", plan: "UndoPlan", archived: "ArchiveUndo | No
         write_result(f"skip   {readable_key(key)} ({reason})", action="skipped", key=key, reason=reason)
     if kept:
         raise click.ClickException(f"reverted only {len(values) - len(kept)} of {plural(len(values), 'key')}")
-    write_line("Done, key by key.")
+    write_line("Applied as one revision per key.")
 
 
 def _plan_by_archive(

@@ -135,7 +135,7 @@ def top(client: "Client", /, samples: int | None, by: str, **sampling: Any) -> i
             else:
                 write_lines(_activity_as_text(activity))
             for member, reason in activity.missing.items():
-                warn(f"node {member} is not counted: {reason}")
+                warn(f"node {member} is not included: {reason}")
     return SUCCESS
 
 

@@ -93,7 +93,7 @@ def _with_name(config: NodeConfig) -> NodeConfig:
     except ConfigurationError as error:
         raise ConfigurationError(f"--name {error}") from None
     if config.name == "":
-        raise ConfigurationError("--name is empty: give a name, or leave the option out")
+        raise ConfigurationError("--name is empty: specify a name, or omit the option")
     return config
 
 
@@ -115,7 +115,7 @@ def _with_urls(config: NodeConfig) -> NodeConfig:
     gets_port = config.has_etcd_flags and not all(url.address.is_unix for url in clients)
     lacks_port = any(not url.address.port for url in config.client_urls) or config.kv_address.endswith(":0")
     if (lacks_port and not gets_port) or (peers and not config.peer_url.address.port):
-        raise ConfigurationError("port 0 can't be advertised: give --advertise-client-urls, or --advertise-peer-url")
+        raise ConfigurationError("port 0 can't be advertised: set --advertise-client-urls or --advertise-peer-url")
     addresses = [url.address for url in (*clients, *http, *metrics, *peers) if url.address.port]
     if twice := [address for address in addresses if addresses.count(address) > 1]:
         raise ConfigurationError(f"two listen URLs use {twice[0]}: each needs its own address")
@@ -158,7 +158,8 @@ def _with_timers(config: NodeConfig) -> NodeConfig:
         )
     if config.lease_reads and config.timing != NodeConfig(tick_seconds=config.tick_seconds).timing:
         raise ConfigurationError(
-            "--lease-reads needs the default heartbeat and election timeout: reads could be stale if members differed"
+            "--lease-reads needs the default heartbeat and election timeout: reads could be stale if members used "
+            "different values"
         )
     return config
 
@@ -228,8 +229,8 @@ def _with_another_peer(config: NodeConfig) -> NodeConfig:
         hosts |= _LOOPBACK_HOSTS
     if peer.host in hosts:
         raise ConfigurationError(
-            f"--peer-raft-address {peer} is this node's own Raft address: expected that of another member;"
-            " to start a new cluster, leave it out"
+            f"--peer-raft-address {peer} is this node's own Raft address: specify another member's address, or omit "
+            "the option to start a new cluster"
         )
     return config
 

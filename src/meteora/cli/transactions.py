@@ -52,7 +52,7 @@ def txn(
     from meteora.client import Condition, Delete, Put, absent  # noqa: PLC0415  slow import
 
     if not puts and not deletes:
-        raise click.UsageError("there is nothing to change: give --put or --delete")
+        raise click.UsageError("there is nothing to change: specify --put or --delete")
     writes = [Put(os.fsencode(key), os.fsencode(value)) for key, value in puts]
     removals = [Delete(os.fsencode(key)) for key in deletes]
     when = [Condition(os.fsencode(key), revision=revision) for key, revision in revisions]

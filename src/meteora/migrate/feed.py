@@ -101,7 +101,7 @@ class Feed(ChangeStream):
         revision, now = await self._source.revision(), monotonic()
         self._check_at = now + self._check_seconds
         if revision < self._revision:
-            raise RequestError(f"the source has gone back from revision {self._revision} to {revision}")
+            raise RequestError(f"the source's revision decreased from {self._revision} to {revision}")
         if revision == self._revision:
             self.quiet_at = now
             return

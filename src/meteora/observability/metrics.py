@@ -63,7 +63,9 @@ def _metric(metric: Metric) -> Metric:
 
 
 # Cluster and Raft state
-BUILD_INFO: Final = _gauge("build_info", "1, with the versions as labels.", "version", "python")
+BUILD_INFO: Final = _gauge(
+    "build_info", "Always 1; the labels are the Meteora and Python versions.", "version", "python"
+)
 HAS_LEADER: Final = _gauge("server_has_leader", "1 if this node knows a leader, else 0.")
 IS_LEADER: Final = _gauge("server_is_leader", "1 if this node is the leader, else 0.")
 IS_LEARNER: Final = _gauge("server_is_learner", "1 if this node is a learner, else 0.")
@@ -131,10 +133,10 @@ STORED_BYTES: Final = _gauge(
 HISTORY_BYTES: Final = _gauge("kv_history_bytes", "Size of the key history, before compression.")
 HISTORY_SECONDS: Final = _gauge(
     "kv_history_seconds",
-    "History that this node retains as the leader: --history, or less if space is short. If no duration is set, the "
+    "Effective history retention on the leader: --history, or less if disk space is low. If no duration is set, the "
     "age of the history.",
 )
-QUOTA_BYTES: Final = _gauge("server_quota_backend_bytes", "Quota for the stored bytes (--quota-bytes); 0: none.")
+QUOTA_BYTES: Final = _gauge("server_quota_backend_bytes", "Storage quota in bytes (--quota-bytes), or 0 if disabled.")
 FREE_BYTES: Final = _gauge("disk_free_bytes", "Free space on this node's disk, if the node measures it.")
 MIN_FREE_BYTES: Final = _gauge("disk_min_free_bytes", "Disk space that must stay free (--min-free-bytes).")
 ALARM: Final = _gauge(
@@ -170,7 +172,7 @@ PEER_LAG: Final = _gauge(
 )
 PEER_ACTIVE: Final = _gauge(
     "raft_peer_active",
-    "1 if the peer responded within the last two election timeouts, else 0. Reported only by the leader.",
+    "1 if the peer responded within the last one to two election timeouts, else 0. Reported only by the leader.",
     "peer",
 )
 SNAPSHOTS_CREATED: Final = _counter("snapshots_created_total", "Snapshots that this node has created for peers.")
@@ -178,7 +180,8 @@ SNAPSHOTS_SENT: Final = _counter("snapshots_sent_total", "Snapshots that this no
 SNAPSHOTS_FAILED: Final = _counter("snapshots_send_failures_total", "Snapshots that this node could not send.")
 SNAPSHOTS_INSTALLED: Final = _counter("snapshots_installed_total", "Snapshots that this node has installed.")
 BACKUP_SENT_AT: Final = _gauge(
-    "backup_sent_timestamp_seconds", "Time at which this node last sent a complete backup; 0: none since its start."
+    "backup_sent_timestamp_seconds",
+    "Unix time at which this node last sent a complete backup, or 0 if it has sent none since startup.",
 )
 
 # HTTP
@@ -210,9 +213,9 @@ TLS_REFUSED: Final = _counter(
     "port",
     "reason",
 )
-TLS_RELOADS: Final = _counter("tls_reloads_total", "Changed certificates that the node has loaded.", "port")
+TLS_RELOADS: Final = _counter("tls_reloads_total", "Successful certificate reloads.", "port")
 TLS_FAILED_RELOADS: Final = _counter(
-    "tls_failed_reloads_total", "Changed certificates that the node could not load; it kept the old ones.", "port"
+    "tls_failed_reloads_total", "Failed certificate reloads. The node keeps using the previous certificate.", "port"
 )
 TLS_CERTIFICATE_EXPIRY: Final = _gauge(
     "tls_certificate_expiry_timestamp_seconds",
@@ -223,7 +226,7 @@ TLS_CERTIFICATE_EXPIRY: Final = _gauge(
 # Authentication
 AUTH_LOGINS: Final = _counter(
     "auth_logins_total",
-    "Logins by result: succeeded; failed; refused, because too many have failed.",
+    "Logins by result: succeeded, failed, or refused (after too many failures).",
     "result",
 )
 AUTH_REFUSED: Final = _counter(

@@ -200,9 +200,7 @@ def _usable(root: Path, identity: Identity | None) -> Identity:
                 f"that one. Otherwise restore a snapshot, or a copy of {DATABASE} with `etcdutl snapshot restore "
                 "--skip-hash-check`; that file can lack the last writes"
             )
-        raise DataDirectoryError(
-            f"{root} is not the data directory of a member of a cluster: there is nothing to recover"
-        )
+        raise DataDirectoryError(f"{root} is not the data directory of a cluster member: there is nothing to recover")
     if identity.removed:
         raise _removed(root, identity)
     refuse_lost_log(store_of(root))

@@ -116,7 +116,7 @@ def member_identity(root: Path) -> Identity:
     """Return the identity in a store. Raise `DataDirectoryError` unless its state can be trusted."""
     identity = read_identity(root)
     if identity is None or not identity.cluster_id:
-        raise DataDirectoryError(f"{root} is not the data directory of a member of a cluster")
+        raise DataDirectoryError(f"{root} is not the data directory of a cluster member")
     if identity.recovering:
         raise DataDirectoryError(f"the recovery of {root} was interrupted: run meteora recover again")
     if identity.diverged:

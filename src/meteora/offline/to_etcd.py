@@ -85,4 +85,4 @@ def _scratch(target: Target) -> Iterator[Path]:
             yield Path(folder)
     except (OSError, DiskFull) as error:
         why = "the disk is full" if isinstance(error, DiskFull) or is_full(error) else error
-        raise DiskFailure(f"the snapshot can't be made in {target.directory or 'TMPDIR'}: {why}") from error
+        raise DiskFailure(f"the snapshot can't be created in {target.directory or 'TMPDIR'}: {why}") from error

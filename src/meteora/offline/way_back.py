@@ -20,7 +20,10 @@ def restore_steps(file: str, source: StoppedMember, given: Sequence[StoppedMembe
     scheme = "https" if flags and flags.has_peer_tls else "http"
     urls = {node_id: f"{scheme}://{members.by_id[node_id].raft_address}" for node_id in names}
     cluster = ",".join(f"{name}={urls[node_id]}" for node_id, name in names.items())
-    yield "Copy this one file to every member. Move its directories away, and run its command as etcd's user."
+    yield (
+        "Copy the same file to every member. On each member, move the old directories aside and run the command "
+        "below as the etcd user."
+    )
     for node_id, name in names.items():
         root = roots.get(node_id, source.root)
         own = read_flags(root)
@@ -37,7 +40,10 @@ def restore_steps(file: str, source: StoppedMember, given: Sequence[StoppedMembe
 
 def general_steps(file: str) -> Iterator[str]:
     """Yield generic restore instructions for a snapshot converted from a backup, whose hosts are unknown."""
-    yield "Restore this one file on every member, with its own flags and this token. Omit --wal-dir if etcd has none."
+    yield (
+        "Restore the same file on every member, with that member's flags and the token below. Omit --wal-dir if etcd "
+        "does not use it."
+    )
     yield _command(file, "NAME", "DIRECTORY", "LOG_DIRECTORY", url="URL", cluster="NAME=URL,...", token=_new_token())
 
 

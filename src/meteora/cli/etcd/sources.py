@@ -63,7 +63,7 @@ def gather(arguments: Mapping[str, str], environment: Mapping[str, str]) -> Give
     variables = {name.removeprefix("\ufeff"): strip_bom_and_newline(value) for name, value in environment.items()}
     variables = {name: value for name, value in sorted(variables.items()) if name.startswith("ETCD_") and value}
     flags = {name: flag for name in variables if (flag := flag_of_variable(name))}
-    unknown = _listed("etcd has no such variables", [name for name in variables if name not in flags])
+    unknown = _listed("unrecognized etcd environment variables", [name for name in variables if name not in flags])
     if path := arguments.get(CONFIG_FILE) or variables.get("ETCD_CONFIG_FILE"):
         others = [*(f"--{flag}" for flag in arguments), *flags]
         replaced = [name for name in others if name not in {"--config-file", "ETCD_CONFIG_FILE"}]
@@ -106,7 +106,7 @@ def _read_file(path: Path) -> Given:
     except ConfigurationError as error:
         raise ConfigurationError(f"{path}: {error}") from None
     unknown = [entry.name for entry in found if entry.flag is None and not entry.place]
-    warnings = _listed(f"{path} has keys that etcd does not know", unknown)
+    warnings = _listed(f"{path} has unrecognized keys", unknown)
     if any(others):
         warnings.append(f"{path} has several documents: as in etcd, only the first one is used")
     return Given(values, warnings, path)

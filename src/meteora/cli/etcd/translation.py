@@ -64,7 +64,7 @@ def translate(flags: Flags) -> Translation:
     warnings += _differences(flags)
     peer_urls = _own_peer_urls(flags)
     if len(peer_urls) > 1:
-        warnings.append(f"a member has one peer URL: this node advertises {peer_urls[0]}")
+        warnings.append(f"only one peer URL is supported: this node advertises {peer_urls[0]}")
     if len({urls[0].is_tls for urls in (peer_urls, *_members(flags).values()) if urls}) > 1:
         warnings.append("the peer URLs mix http and https: this node reaches only members with its own scheme")
     if unused := _unused_tls(flags, peer_urls):
@@ -207,9 +207,9 @@ def _unused_tls(flags: Flags, peer_urls: list[Url]) -> dict[str, str]:
     unused: dict[str, str] = {}
     for group, urls, prefix in ((CLIENT_TLS, clients, ""), (PEER_TLS, peers, "peer-")):
         if not any(url.is_tls for url in urls):
-            unused |= dict.fromkeys(group, "(no URL has https)")
+            unused |= dict.fromkeys(group, "(no URL uses https)")
         elif f"{prefix}cert-file" in flags:
-            unused[f"{prefix}auto-tls"] = "(there is a certificate)"
+            unused[f"{prefix}auto-tls"] = "(a certificate is configured)"
     return {flag: why for flag, why in unused.items() if flags.get(flag, "false") != "false"}
 
 

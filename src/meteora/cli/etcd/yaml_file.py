@@ -46,10 +46,10 @@ def documents_in(path: Path) -> list[object]:
         return list(yaml.load_all(text, _Loader)) or [None]
     except yaml.MarkedYAMLError as error:
         line = "" if error.problem_mark is None else f":{error.problem_mark.line + 1}"
-        raise ConfigurationError(f"{path}{line}: this is not YAML: {error.problem}") from None
+        raise ConfigurationError(f"{path}{line}: invalid YAML: {error.problem}") from None
     except (yaml.YAMLError, ValueError, LookupError, AttributeError, RecursionError) as error:
         # Values that don't match their tags and long merge chains raise errors other than `YAMLError`.
-        raise ConfigurationError(f"{path} is not YAML: {error}") from None
+        raise ConfigurationError(f"{path}: invalid YAML: {error}") from None
 
 
 def _ensure_shallow(text: str) -> None:

@@ -97,7 +97,9 @@ class Bolt:
         data = self.read(offset + PAGE.size, _META.size)
         magic, version, page_bytes, root, pages, transaction, checksum = _META.unpack(data)
         if data.startswith(MAGIC.to_bytes(4, "big")):
-            raise BackupDamaged("a big-endian machine wrote it: copy that etcd with meteora import --from-etcd")
+            raise BackupDamaged(
+                "it was written on a big-endian machine: copy the running etcd cluster with meteora import --from-etcd"
+            )
         if magic != MAGIC and not offset:
             raise BackupDamaged("it is neither a Meteora backup nor an etcd snapshot")
         # bbolt would fall back to the other meta page, and could silently lose the last transaction.

@@ -100,7 +100,7 @@ def read_log(directory: Path, since_index: int, applied_index: int) -> Log:
         except (BackupDamaged, DecodeError) as error:
             raise BackupDamaged(f"{path} is corrupt: {error}") from error
     if not (log.cluster_id and log.member_id) or log.last_index < max(applied_index, log.commit_index):
-        raise BackupDamaged(f"the log in {directory} ends at entry {log.last_index}, before a committed one")
+        raise BackupDamaged(f"the log in {directory} ends at entry {log.last_index}, before the last committed entry")
     return log
 
 

@@ -27,7 +27,7 @@ class Obstacles:
             # one.
             if alarm.alarm == CORRUPT:
                 yield (
-                    f"etcd has the alarm CORRUPT for member {alarm.memberID:x}: replace the member whose data differs, "
+                    f"etcd has a CORRUPT alarm for member {alarm.memberID:x}: replace the member whose data differs, "
                     "and run etcdctl alarm disarm"
                 )
         yield from map(long_key_blocker, sorted(self._long_keys))

@@ -157,8 +157,8 @@ def _check_version(text: bytes) -> None:
     if found and (int(found[1]), int(found[2])) > NEWEST_VERSION:
         newest = ".".join(map(str, NEWEST_VERSION))
         raise BackupDamaged(
-            f"etcd {found[0].decode()} wrote it, and this release supports formats up to {newest}: copy that etcd "
-            "with meteora import --from-etcd"
+            f"it was written by etcd {found[0].decode()}, but this release supports formats up to {newest}: copy the "
+            "running etcd cluster with meteora import --from-etcd"
         )
 
 
