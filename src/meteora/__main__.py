@@ -9,7 +9,7 @@ from typing import NoReturn
 from meteora import imports
 
 _INTERRUPTED = 130
-"""The same as in `meteora.cli.exit_status`, which is not loaded at this point."""
+"""Exit status after Ctrl-C. It duplicates `meteora.cli.exit_status`, which may not be imported yet."""
 
 
 def main() -> NoReturn:

@@ -1,6 +1,6 @@
 """Parsing and formatting of addresses (host:port, with IPv6 hosts in brackets) and URLs.
 
-Addresses from users and other nodes are validated here once. Other code handles only validated strings.
+Use these functions to validate addresses that come from users or other nodes.
 """
 
 import ipaddress

@@ -58,7 +58,7 @@ def printable(text: str) -> str:
 
 
 class MeteoraError(Exception):
-    """Base class of Meteora's errors outside the Raft core."""
+    """Base class of Meteora's user-facing errors."""
 
 
 class _PathAwareError(MeteoraError):
@@ -179,7 +179,7 @@ class TooCostly(InvalidRequest):
 
 
 class Overloaded(RequestError):
-    """A queue is full. The request had no effect; try again later."""
+    """A queue is full or a concurrency or rate limit was reached. The request had no effect; retry later."""
 
 
 NO_ROOM = "no room for more"
@@ -187,11 +187,11 @@ NO_ROOM = "no room for more"
 
 
 class NoRoom(RequestError):
-    """A member is at its quota or low on disk space, so puts are rejected. The request had no effect."""
+    """A voter is over its quota or low on disk space, so puts are rejected. The request had no effect."""
 
 
 class NotApplied(RequestError):
-    """No leader accepted the request within the deadline. It had no effect, so a retry is safe."""
+    """The request was not served, for example for lack of a leader. It had no effect, so a retry is safe."""
 
 
 class NotRead(NotApplied):

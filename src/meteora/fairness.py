@@ -48,7 +48,7 @@ class Holdings:
         return is_taken
 
     def forget(self) -> None:
-        """Discard the cached counts. Call this on each tick, because completed requests are never subtracted."""
+        """Discard the cached counts. Call this regularly, because completed requests are never subtracted."""
         self._held.clear()
 
 

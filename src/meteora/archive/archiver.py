@@ -51,7 +51,6 @@ IDLE_ROUND_SECONDS: Final = 3_600.0
 """Seconds between maintenance rounds for a busy and an idle cluster, capped at a quarter of the retention period."""
 
 _NON_RETRYABLE: Final = (ArchiveRefused, NotSupported, PermissionDenied, Unauthenticated)
-"""Non-retryable errors."""
 
 _log = get_logger("archive")
 

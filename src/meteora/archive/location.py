@@ -104,7 +104,7 @@ class Chunks(io.RawIOBase):
 
 
 class Directory(Location):
-    """A directory that only its owner can read. The first write creates it."""
+    """An archive location on a file system. The first write creates it, if needed, with owner-only access."""
 
     def __init__(self, root: Path) -> None:
         self._root = root

@@ -114,7 +114,7 @@ class Moment:
     """The state of a timeline at `revision`."""
 
     def __init__(self, database: Rocks, place: Place, base: Base, wants: Wants) -> None:
-        """Use `moment_of`."""
+        """Load the base backup into `database`. Create instances with `moment_of`."""
         self.timeline = place.timeline
         self.revision, self.unix_ms = base.revision, base.unix_ms
         self._database = database

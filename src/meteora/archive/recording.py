@@ -245,7 +245,7 @@ class TermValidator:
     """
 
     def __init__(self, term: Recording, check: Callable[[], object]) -> None:
-        """`check` raises an error if the archiver must stop."""
+        """Create a validator for `term`. `check` raises an error if the archiver must stop."""
         self._term = term
         self._check = check
         self._earliest = term.stored_revision

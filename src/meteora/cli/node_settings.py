@@ -35,7 +35,7 @@ _LOOPBACK_HOSTS: Final = frozenset({"localhost", "127.0.0.1", "::1"})
 MIN_HEARTBEAT_SECONDS: Final = 0.001
 MAX_ELECTION_SECONDS: Final = 50.0
 MIN_HEARTBEATS_PER_ELECTION: Final = 5
-"""etcd's limits."""
+"""Limits on the Raft timers, matching etcd's."""
 
 
 def checked(config: NodeConfig) -> NodeConfig:

@@ -27,7 +27,7 @@ class _Text(click.types.StringParamType):
     """UTF-8 text, such as a name or an address. Keys and values are bytes and do not use this type."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
-        """Return the text; reject one that is not UTF-8."""
+        """Return the text, or fail if it is not valid UTF-8."""
         text = str(super().convert(value, param, ctx))
         try:
             text.encode()
@@ -55,7 +55,7 @@ class Location(click.Path):
     """A non-empty path. Python would treat an empty path as the current directory."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Return the path; reject an empty one."""
+        """Return the path, or fail if it is empty."""
         if value == "":
             self.fail("the path must not be empty.", param, ctx)
         return super().convert(value, param, ctx)
@@ -65,7 +65,7 @@ class DataLocation(Location):
     """The path of a data directory."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        """Return the path; reject one that is not UTF-8."""
+        """Return the path, or fail if it is not valid UTF-8."""
         try:
             os.fspath(value).encode()
         except UnicodeEncodeError:

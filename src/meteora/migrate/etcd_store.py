@@ -65,7 +65,7 @@ class EtcdStore:
     """A client for one store. Use it from a single event loop."""
 
     def __init__(self, target: Target, login: Login, warn: Warn = lambda _: None, routes: Routes | None = None) -> None:
-        """`login` has a user name and a password, or neither. `warn` reports when the store stops responding."""
+        """Create a client. `login` may be anonymous. `warn` is called when the store stops or resumes responding."""
         self.calls = AsyncCalls(target, login, REQUEST_TIMEOUT_SECONDS, routes)
         self.name = ",".join(target.endpoints)
         self._warn = warn

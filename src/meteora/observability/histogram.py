@@ -8,7 +8,7 @@ from typing import Final
 _COMMON_SECONDS: Final[Sequence[float]] = (0.00025, 0.0005, *(2**power / 1000 for power in range(10)), 1.0)
 
 DISK_SECONDS: Final[Sequence[float]] = (0.0001, *_COMMON_SECONDS, 2.0, 4.0, 8.0)
-"""Upper bounds for disk operations: from NVMe that acknowledges too early to a disk that is about to fail."""
+"""Bucket bounds in seconds for disk operations, covering fast NVMe drives as well as failing disks."""
 
 REQUEST_SECONDS: Final[Sequence[float]] = (*_COMMON_SECONDS, 2.0, 5.0, 10.0)
 """Bucket bounds for requests. The last ones bracket the default timeout."""

@@ -74,7 +74,7 @@ class NewCluster:
         state_machine: StateMachine,
         bump_revision: int | None,
     ) -> None:
-        """Use `opened`."""
+        """Plan the recovery without writing anything. Create instances with `opened`."""
         self._bump_revision = bump_revision
         # Reject a revision that is too high before the recovery marker is written.
         self.revision = first_revision(state_machine, Bump(time.time(), bump_revision))

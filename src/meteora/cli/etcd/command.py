@@ -87,7 +87,7 @@ def _refusals() -> str:
 def configured(arguments: Mapping[str, str]) -> tuple[NodeConfig, list[str]]:
     """Return the settings for a parsed command line and this process's environment, and the warnings to log.
 
-    Raise `ConfigurationError`.
+    Raise `ConfigurationError` if a flag, a variable or the configuration file is invalid.
     """
     given = gather(arguments, os.environ)
     try:

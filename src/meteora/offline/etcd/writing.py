@@ -48,7 +48,7 @@ from meteora.state.users import USERS_PREFIX, Role, User, Users
 from meteora.storage.external_sort import ExternalSort, Scratch
 
 _EMPTY_BUCKETS: Final = (b"alarm", b"cluster", b"members", b"members_removed")
-"""etcd's restore fills in the members."""
+"""Buckets that are written empty. etcd's restore fills in the membership."""
 
 _ENTRY: Final = struct.Struct(">QI")
 """Header of a sort entry: the revision, and the length of a large value. The `KeyValue` follows without that value."""
@@ -66,7 +66,7 @@ class SnapshotWriter:
     """The snapshot of one state."""
 
     def __init__(self, view: View, header: Header, scratch: Scratch) -> None:
-        """Raises `Corruption` or `DiskFailure`."""
+        """Prepare a snapshot of `view`. Raises `Corruption` or `DiskFailure`."""
         revisions = decode_revisions(view.get(APPLIED_KEY))
         self._view = view if revisions and view.get(UNCONVERTED_KEY) is None else UnconvertedView(view)
         # Keys without revisions get the revision that an upgrade would assign.
