@@ -292,7 +292,7 @@ def test_a_backup_that_finds_no_room_leaves_what_was_there(laden: NodeProcess, t
     command = [sys.executable, "-m", "meteora", "backup", str(file), "-a", kv_address(laden)]
     done = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60, preexec_fn=little_room)
     assert (done.returncode, done.stdout) == (1, "")
-    assert done.stderr == f"meteora: error: {file} can't be written: File too large. No part of it remains\n"
+    assert done.stderr == f"meteora: error: {file} can't be written: File too large. No partial file was left behind\n"
     assert file.read_bytes() == b"that of yesterday"
     assert list(tmp_path.iterdir()) == [file]
     # The node goes on, and with it the next backup.

@@ -482,7 +482,7 @@ OBSTACLES = {
     "has 66000 bytes": lambda a: a.put(b"k" * 66_000),
     "has a value of": lambda a: a.put(b"k", bytes(33 << 20)),
     "could not log in": lambda a: a.call("Auth.UserAdd", pb.AuthUserAddRequest(name="u" * 129, password="secret")),
-    "alarm CORRUPT": lambda a: a.call("Maintenance.Alarm", pb.AlarmRequest(action="ACTIVATE", alarm="CORRUPT")),
+    "CORRUPT alarm": lambda a: a.call("Maintenance.Alarm", pb.AlarmRequest(action="ACTIVATE", alarm="CORRUPT")),
 }
 
 

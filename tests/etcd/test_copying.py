@@ -417,7 +417,7 @@ def test_import_reports_a_source_that_is_gone(tmp_path, free_port, new_meteora, 
 
 
 def test_source_that_has_gone_back_ends_the_copy(store, cluster):
-    with pytest.raises(RequestError, match="gone back"):
+    with pytest.raises(RequestError, match="revision decreased"):
         with_stores(lambda source: Feed(source, store.revision + 1).next(), cluster.nodes[0].config.kv_address)
 
 

@@ -108,7 +108,7 @@ def test_all_problems_are_found_from_top_to_bottom(tmp_path: Path) -> None:
     ],
 )
 def test_what_is_no_toml_is_named_with_its_line(tmp_path: Path, content: bytes, line: int) -> None:
-    with pytest.raises(ConfigurationError, match=rf"meteora\.toml:{line}: this is not (TOML: \w|UTF-8)"):
+    with pytest.raises(ConfigurationError, match=rf"meteora\.toml:{line}: (invalid TOML: \w|this is not UTF-8)"):
         read(tmp_path, content)
 
 

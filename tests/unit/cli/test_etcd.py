@@ -228,7 +228,7 @@ def test_later_document_of_a_file_is_warned_of(file: Path) -> None:
 
 
 def test_certificate_without_an_https_url_is_warned_of() -> None:
-    assert warnings("--cert-file c") == ["these flags have no effect, as in etcd: --cert-file (no URL has https)"]
+    assert warnings("--cert-file c") == ["these flags have no effect, as in etcd: --cert-file (no URL uses https)"]
 
 
 def test_stale_peer_url_does_not_turn_tls_off() -> None:
@@ -264,7 +264,7 @@ def test_variable_and_flag_for_one_setting_are_refused(run: Run, monkeypatch: py
 
 def test_unknown_variable_is_warned_of(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ETCD_CERT_FIL", "c")
-    assert warnings() == ["etcd has no such variables: ETCD_CERT_FIL"]
+    assert warnings() == ["unrecognized etcd environment variables: ETCD_CERT_FIL"]
 
 
 def test_meteoras_variables_rank_between_flags_and_defaults(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -292,7 +292,7 @@ def test_file_replaces_flags_and_variables(file: Path, monkeypatch: pytest.Monke
     monkeypatch.setenv("ETCD_NAME", "b")
     assert settings("--data-dir x").data_directory == Path("default.etcd")
     assert warnings("--data-dir x") == [
-        f"{file} has keys that etcd does not know: nmae",
+        f"{file} has unrecognized keys: nmae",
         f"ignored, because {file} replaces them: --data-dir, ETCD_NAME",
     ]
 
@@ -300,10 +300,10 @@ def test_file_replaces_flags_and_variables(file: Path, monkeypatch: pytest.Monke
 @pytest.mark.parametrize(
     ("text", "cause"),
     [
-        ("name: a\n\tdata-dir: b", ":2: this is not YAML"),
-        ("name: !!timestamp 2026-13-45", "is not YAML"),
-        ("name: !!python/name:os.getcwd", "this is not YAML"),
-        ("- " * 30_000, "is not YAML"),
+        ("name: a\n\tdata-dir: b", ":2: invalid YAML"),
+        ("name: !!timestamp 2026-13-45", "invalid YAML"),
+        ("name: !!python/name:os.getcwd", "invalid YAML"),
+        ("- " * 30_000, "invalid YAML"),
         ("ETCD_NAME=a", "is not a mapping"),
         ("name: {a: b}", "name has nested settings"),
         ('data-dir: "\\0"', "contains a NUL"),
@@ -349,7 +349,7 @@ def test_variable_counts_only_as_etcd_spells_it(monkeypatch: pytest.MonkeyPatch)
     names = ("ETCD_EXPERIMENTAL_LISTEN_CLIENT_URLS", "ETCD_LISTEN-CLIENT-URLS")
     for name in names:
         monkeypatch.setenv(name, "http://0.0.0.0:1")
-    assert warnings() == [f"etcd has no such variables: {', '.join(names)}"]
+    assert warnings() == [f"unrecognized etcd environment variables: {', '.join(names)}"]
 
 
 def test_version_is_etcds_and_names_meteora(run: Run) -> None:

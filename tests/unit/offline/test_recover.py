@@ -347,7 +347,7 @@ def refusal_of(root: Path) -> str:
 
 
 def test_a_directory_that_is_not_there_is_refused_and_not_made(tmp_path: Path) -> None:
-    assert "is not the data directory of a member of a cluster" in refusal_of(tmp_path / "nothing")
+    assert "is not the data directory of a cluster member" in refusal_of(tmp_path / "nothing")
     assert not (tmp_path / "nothing").exists()
 
 
@@ -355,7 +355,7 @@ def test_a_node_that_is_in_no_cluster_is_refused(tmp_path: Path) -> None:
     directory = DataDirectory.open(tmp_path, NODE_ID)
     directory.create_identity(NODE_ID, 5)
     directory.close()
-    assert "is not the data directory of a member of a cluster" in refusal_of(tmp_path)
+    assert "is not the data directory of a cluster member" in refusal_of(tmp_path)
 
 
 def test_refusal_of_etcds_data_says_how_to_save_it(tmp_path: Path) -> None:

@@ -68,7 +68,7 @@ def test_no_flipped_bit_hides_a_change(tmp_path: Path) -> None:
         ({}, "no file"),
         ({"0000000000000001-0000000000000005.wal": [entry(5)]}, "no file"),
         ({Path(FIRST).name: [entry(1), entry(2), entry(4)]}, "entry 4 .* follows entry 2"),
-        ({Path(FIRST).name: [entry(1)]}, "before a committed"),
+        ({Path(FIRST).name: [entry(1)]}, "before the last committed"),
         ({Path(FIRST).name: [entry(1), entry(2)], "0000000000000002-0000000000000009.wal": []}, "a file is missing"),
     ],
 )

@@ -48,7 +48,7 @@ def test_storage_version_up_to_3_7_is_read(version: bytes) -> None:
 
 @pytest.mark.parametrize("version", ["3.8", "3.10", "4.0"])
 def test_later_storage_version_is_refused(version: str) -> None:
-    with pytest.raises(BackupDamaged, match=f"etcd {version} wrote it"):
+    with pytest.raises(BackupDamaged, match=f"written by etcd {version}"):
         opened(meta=[(b"storageVersion", f"{version}.0".encode())])
 
 

@@ -44,7 +44,7 @@ DATABASES = {
     ],
     "too few voters could be compared": [GOOD, database_of(meta=COMPACTED, key=[KEYS[1], put(4, b"b")])],
     "is not UTF-8": [with_user(b"\xff")],
-    "etcd 3.99 wrote it": [database_of(meta=[(b"storageVersion", b"3.99.0")])],
+    "written by etcd 3.99": [database_of(meta=[(b"storageVersion", b"3.99.0")])],
     "it is corrupt": [GOOD, GOOD, database_at(5, key=[(revision_key(2), b"\xff")])],
 }
 
