@@ -198,7 +198,8 @@ def test_a_directory_that_is_in_use_is_left_to_its_user(
     with running(ports, data) as user:
         put(ports[1], b"key", b"value")
         assert complaint(options((free_port(), free_port()), data)) == (
-            f"data directory {data} is in use by another process (pid {user.process.pid}): stop that process, or choose "
+            f"data directory {data} is in use by another process (pid {user.process.pid}): stop that process, or "
+            "choose "
             "another directory with -d"
         )
         assert get(ports[1], b"key")["state"] == "OK"
@@ -263,7 +264,8 @@ def test_a_directory_of_a_newer_format_is_left_to_the_newer_release(data: Path, 
     change_identity(data, format_version=4, what_only_it_knows="something")
     before = contents(data)
     assert complaint(options(ports, data)) == (
-        f"data directory {data} has format 4, but this release supports formats up to 3: start it with the newer release "
+        f"data directory {data} has format 4, but this release supports formats up to 3: start it with the "
+        "newer release "
         "that wrote it"
     )
     assert contents(data) == before

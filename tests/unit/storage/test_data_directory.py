@@ -135,7 +135,8 @@ def test_a_directory_in_use_is_refused_with_who_uses_it(tmp_path: Path) -> None:
     with opened(tmp_path):
         message = refusal(tmp_path)
     assert message == (
-        f"data directory {tmp_path} is in use by another process (pid {os.getpid()}): stop that process, or choose another "
+        f"data directory {tmp_path} is in use by another process (pid {os.getpid()}): stop that process, or "
+        "choose another "
         "directory with -d"
     )
 

@@ -131,7 +131,7 @@ def test_a_corrupt_entry_is_found_and_named() -> None:
 
 @pytest.mark.parametrize("kind", [0, MessageKind.SNAPSHOT, max(MessageKind) + 1, 256 + MessageKind.PROPOSE])
 def test_a_message_of_unknown_kind_is_malformed(kind: int) -> None:
-    with pytest.raises(MalformedBatch, match=f"kind {kind},"):
+    with pytest.raises(MalformedBatch, match=f"kind {kind} is not valid"):
         unpacked(from_protobuf([peer_pb2.Message(kind=kind)]))
 
 

@@ -162,7 +162,7 @@ def statement(config: NodeConfig, node: Node, request: peer_pb2.JoinReq) -> peer
 
 
 async def keep_address_recorded(
-    node: Node, own: Callable[[], Member], log_failure: Callable[[], Awaitable[object]]
+    node: Node, own: Callable[[], Member], update_record: Callable[[], Awaitable[object]]
 ) -> None:
     """Run the update callback whenever this node's recorded addresses or name differ from `own`, until cancelled.
 
@@ -176,7 +176,7 @@ async def keep_address_recorded(
         has_changed = known is not announced or level != reported_at_level
         if known is not None and has_changed and known.instance_id in (0, own().instance_id):
             if known != known.restated(own().at_level(level)):
-                await log_failure()
+                await update_record()
             announced, reported_at_level = known, level
         await asyncio.sleep(CHECK_RECORD_SECONDS)
 

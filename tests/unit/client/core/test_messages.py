@@ -6,7 +6,7 @@ import sys
 import pytest
 from google.protobuf.message import EncodeError
 
-from meteora.client.core.messages import made
+from meteora.client.core.messages import try_encode
 from meteora.client.core.outcome import AttemptOutcome, Failure
 from meteora.errors import InvalidRequest, NotApplied, RequestError
 from tests.unit.client.remote import remotes
@@ -37,14 +37,14 @@ def test_request_that_cannot_be_made_was_certainly_not_applied(raised: Exception
     def make() -> bytes:
         raise raised
 
-    failure = made(make)
+    failure = try_encode(make)
     assert isinstance(failure, Failure)
     assert (failure.outcome, failure.error) == (AttemptOutcome.REFUSED, error)
 
 
 def test_other_mistakes_are_raised() -> None:
     with pytest.raises(ZeroDivisionError):
-        made(lambda: 1 // 0)
+        try_encode(lambda: 1 // 0)
 
 
 @pytest.mark.parametrize("kind", ["Client", "AsyncClient"])

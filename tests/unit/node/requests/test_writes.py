@@ -250,7 +250,8 @@ def test_the_outcome_of_a_write_that_was_handed_on_is_unknown() -> None:
         writes.expire(DEADLINE, "no answer in time")
         assert isinstance(error := result.exception(), OutcomeUnknown)
         assert str(error) == (
-            "no answer in time: the write may have been applied, or may be applied later; a retry with its request id is safe"
+            "no answer in time: the write may have been applied, or may be applied later; a retry with its "
+            "request id is safe"
         )
 
     with_writes(story)

@@ -11,7 +11,7 @@ from meteora.errors import DiskFailure
 from meteora.features import LEVEL_OF_REVISIONS
 from meteora.state.command import CommandKind, raise_level
 from meteora.state.keyspace import changes, compaction, history, reads, records, store
-from meteora.state.keyspace.cache.versions import go_on
+from meteora.state.keyspace.cache.versions import no_op
 from meteora.state.keyspace.events import PAGE_BYTES, Selection, read_page
 from meteora.state.keyspace.lease_commands import Decision, Granted
 from meteora.state.keyspace.query import Query
@@ -102,7 +102,7 @@ def seen(replica):
         ranges = [read_range(view, Query(b"\x00", FROM_KEY, revision)) for revision in past]
         everything = Selection(lambda event: repr(event).encode(), b"\x00", FROM_KEY, has_previous=True)
         events = read_page(
-            view, revisions, go_on, starts={everything: revisions.compacted}, max_bytes=PAGE_BYTES
+            view, revisions, no_op, starts={everything: revisions.compacted}, max_bytes=PAGE_BYTES
         ).encoded[everything]
     scan = Everything(database)
     # The long value of an old key may have two records until the key is converted.

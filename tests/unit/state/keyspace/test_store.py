@@ -9,7 +9,7 @@ import pytest
 from meteora.features import LEVEL_OF_FULL_COMPACTION, LEVEL_OF_REVISIONS
 from meteora.state.command import Command, CommandKind, compact, raise_level, raise_revision
 from meteora.state.keyspace import compaction, history
-from meteora.state.keyspace.cache.versions import go_on
+from meteora.state.keyspace.cache.versions import no_op
 from meteora.state.keyspace.effects import Effect, Refusal
 from meteora.state.keyspace.events import PAGE_BYTES, REST_BYTES, Selection, read_page, read_rest
 from meteora.state.keyspace.query import Query
@@ -70,7 +70,7 @@ class Replica:
         events = []
         selection = Selection(lambda event: events.append(event) or b"", b"\x00", FROM_KEY, has_previous=True)
         with viewed(self.machine.database.rocks) as (view, revisions):
-            read_page(view, revisions, go_on, starts={selection: revision}, max_bytes=PAGE_BYTES)
+            read_page(view, revisions, no_op, starts={selection: revision}, max_bytes=PAGE_BYTES)
         return [(each.key, each.previous and each.previous.value) for each in events]
 
     def restart(self):
