@@ -107,7 +107,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "the disk of {{ $labels.instance }} is filling up: once less than --min-free-bytes is free, puts are refused on all members"
+          summary: "the disk of {{ $labels.instance }} is filling up: once less than --min-free-bytes is free, puts are rejected on all members"
           runbook: docs/operations/alerts.md#meteoradisknearlyfull
       - alert: MeteoraClientsTurnedAway
         expr: rate(meteora_http_refused_connections_total[5m]) + rate(meteora_http_refused_requests_total[5m]) > 0

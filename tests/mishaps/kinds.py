@@ -178,7 +178,7 @@ def exchange(cluster: Cluster, host: Host, chance: Random) -> None:
         each.node.wait(PATIENCE_SECONDS)
     with unharmed(host.volume, other.volume):
         for each, owner in pairs:
-            _assert_refused(each.node, f"belongs to {owner}, and this is")
+            _assert_refused(each.node, f"belongs to {owner}, but this is")
     for each, _ in pairs:
         each.unmount()
         each.mount(each.volume)

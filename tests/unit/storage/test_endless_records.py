@@ -74,7 +74,7 @@ with file.open("r+b") as content:
         try:
             database = Rocks(file.parent, RAFT_LOG, read_only=True)
         except Corruption as error:
-            print(record_type, "refused" if "never written" in str(error) else "damaged")
+            print(record_type, "refused" if "has an invalid type" in str(error) else "damaged")
         else:
             print(record_type, "opened", len(list(database.scan(b"", b"~"))))
             database.close()
