@@ -22,8 +22,8 @@ if TYPE_CHECKING:
     from meteora.offline.to_etcd import Target, Written
 
 _RULE: Final = (
-    "Stop a majority of the voters and compare them: use the member with the highest term, then the highest entry "
-    "index."
+    "Stop all members, and compare a majority of the voters: use the member with the highest term, then the highest "
+    "entry index."
 )
 
 

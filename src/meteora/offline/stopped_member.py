@@ -120,7 +120,9 @@ def member_identity(root: Path) -> Identity:
     if identity.recovering:
         raise DataDirectoryError(f"the recovery of {root} was interrupted: run meteora recover again")
     if identity.diverged:
-        raise DataDirectoryError(f"{root} may not match its cluster's data, so use another member: {identity.diverged}")
+        raise DataDirectoryError(
+            f"{root} does not match its cluster's data, so use another member: {identity.diverged}"
+        )
     return identity
 
 

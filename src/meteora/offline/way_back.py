@@ -21,8 +21,8 @@ def restore_steps(file: str, source: StoppedMember, given: Sequence[StoppedMembe
     urls = {node_id: f"{scheme}://{members.by_id[node_id].raft_address}" for node_id in names}
     cluster = ",".join(f"{name}={urls[node_id]}" for node_id, name in names.items())
     yield (
-        "Copy the same file to every member. On each member, move the old directories aside and run the command "
-        "below as the etcd user."
+        "Copy the same file to every member. On each member, move the old directories aside and run that member's "
+        "command as the etcd user."
     )
     for node_id, name in names.items():
         root = roots.get(node_id, source.root)

@@ -69,7 +69,7 @@ class LeaderConnection:
         except grpc.aio.AioRpcError as failure:
             # The connection may be broken, so reconnect on the next call.
             await self.close()
-            raise error_of(failure, f"request to the leader at {address} failed") from failure
+            raise error_of(failure, f"request to the leader at {address}") from failure
 
     async def close(self) -> None:
         """Close the connection."""

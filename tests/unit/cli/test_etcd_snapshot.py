@@ -110,7 +110,7 @@ def test_each_voter_gets_a_command_with_one_new_token(run: Run, tmp_path: Path) 
 def test_member_and_a_replacement_are_no_majority(run: Run, tmp_path: Path) -> None:
     roots = make_member(tmp_path / "a", 1), make_member(tmp_path / "b", 2, instance_id=9)
     status, out, _ = run("etcd-snapshot", "-d", roots[0], "-d", roots[1])
-    assert (status, b"Use" in out, b"Stop a majority of the voters" in out) == (0, False, True)
+    assert (status, b"Use" in out, b"compare a majority of the voters" in out) == (0, False, True)
 
 
 def test_flushed_state_and_the_log_after_it_are_joined(run: Run, tmp_path: Path) -> None:

@@ -298,7 +298,7 @@ def test_of_two_restores_that_both_found_it_empty_one_is_refused_and_disturbs_no
 
 class Unreadable(io.BytesIO):
     def read(self, size: int | None = -1, /) -> bytes:
-        if self.on_progress() > 200:
+        if self.tell() > 200:
             raise OSError(errno.EIO, "I/O error")
         return super().read(size)
 

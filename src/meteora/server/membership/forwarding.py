@@ -80,4 +80,4 @@ class Forwarder:
             try:
                 yield channel
             except grpc.aio.AioRpcError as failure:
-                raise error_of(failure, f"request to the leader, node {leader_id}, failed") from failure
+                raise error_of(failure, f"request to the leader, node {leader_id}") from failure
