@@ -146,5 +146,5 @@ class CopiedLeases:
             # The copier revoked the lease concurrently.
             return
         if not response.TTL:
-            raise LeaseLost(f"lease {lease:x} has expired in the copy but not at the source", lease)
+            raise LeaseLost(f"lease {lease:x} has expired or was revoked in the copy", lease)
         known.renew_at = monotonic() + response.TTL / RENEWALS

@@ -13,7 +13,8 @@ from meteora.observability.metrics import Exposition, Kind, Metric, Sample
 LAG: Final = Metric(
     "meteora_archive_lag_seconds",
     Kind.GAUGE,
-    "Seconds of recent writes that may be missing from the archive, or not restorable for lack of a base backup.",
+    "Seconds of recent writes that may be missing from the archive, or not restorable for lack of a base backup or "
+    "user file.",
 )
 WRITER: Final = Metric("meteora_archive_writer", Kind.GAUGE, "1 if this archiver is the writer, else 0.")
 FAILURES: Final = Metric(

@@ -31,13 +31,19 @@ PROPOSALS_COMMITTED: Final = Metric(
     "etcd_server_proposals_committed_total", _GAUGE, "The commit index. An entry can have many writes."
 )
 PROPOSALS_APPLIED: Final = Metric("etcd_server_proposals_applied_total", _GAUGE, "The applied index.")
-PROPOSALS_PENDING: Final = Metric("etcd_server_proposals_pending", _GAUGE, "Writes waiting to be committed.")
-SLOW_APPLIES: Final = Metric("etcd_server_slow_apply_total", _COUNTER, "Batches that took over 0.1 s to apply.")
+PROPOSALS_PENDING: Final = Metric("etcd_server_proposals_pending", _GAUGE, "Pending writes from this node's clients.")
+SLOW_APPLIES: Final = Metric(
+    "etcd_server_slow_apply_total", _COUNTER, "Batches that blocked the event loop for over 0.1 s while being applied."
+)
 PUTS: Final = Metric("etcd_mvcc_put_total", _COUNTER, "Puts applied by this member, including those in transactions.")
 WATCHES: Final = Metric("etcd_debugging_mvcc_watcher_total", _GAUGE, "Watches on this node.")
 REVISION: Final = Metric("etcd_debugging_mvcc_current_revision", _GAUGE, "The latest revision.")
 COMPACTED: Final = Metric("etcd_debugging_mvcc_compact_revision", _GAUGE, "The revision of the last compaction.")
-PROPOSALS_FAILED: Final = Metric("etcd_server_proposals_failed_total", _COUNTER, "Rejected and timed-out writes.")
+PROPOSALS_FAILED: Final = Metric(
+    "etcd_server_proposals_failed_total",
+    _COUNTER,
+    "Proposals that failed, for example from overload, lack of space or a timeout.",
+)
 QUOTA_BYTES: Final = Metric("etcd_server_quota_backend_bytes", _GAUGE, "The quota; absent if there is none.")
 STORED_BYTES: Final = Metric("etcd_mvcc_db_total_size_in_bytes", _GAUGE, "Bytes that count against the quota.")
 USED_BYTES: Final = Metric(
@@ -78,7 +84,7 @@ CALLS_HANDLED: Final = Metric(
 CALL_SECONDS: Final = Metric(
     "grpc_server_handling_seconds",
     _HISTOGRAM,
-    "Latency of unary RPCs, excluding waits for locks and elections. Under load, one in 16 is sampled.",
+    "Latency of unary RPCs, excluding long-running methods such as Lock. Under load, about one in 16 is sampled.",
     _METHOD_LABELS,
 )
 

@@ -69,9 +69,11 @@ BUILD_INFO: Final = _gauge(
 HAS_LEADER: Final = _gauge("server_has_leader", "1 if this node knows a leader, else 0.")
 IS_LEADER: Final = _gauge("server_is_leader", "1 if this node is the leader, else 0.")
 IS_LEARNER: Final = _gauge("server_is_learner", "1 if this node is a learner, else 0.")
-LEADER_CHANGES: Final = _counter("server_leader_changes_seen_total", "Leader changes since this node started.")
+LEADER_CHANGES: Final = _counter(
+    "server_leader_changes_seen_total", "Leader changes that this node has seen since it started."
+)
 MEMBERS: Final = _gauge("cluster_members", "Members of the cluster, by role: voter or learner.", "role")
-DIFFERING: Final = _gauge("cluster_differing_members", "Members whose state differs from this node's.")
+DIFFERING: Final = _gauge("cluster_differing_members", "Members whose state was found to differ from this node's.")
 TERM: Final = _gauge("raft_term", "Term of this node.")
 COMMIT_INDEX: Final = _gauge("raft_commit_index", "Last log entry that this node knows to be committed.")
 APPLIED_INDEX: Final = _gauge("raft_applied_index", "Last log entry that this node has applied.")
@@ -84,16 +86,17 @@ PROPOSALS_COMMITTED: Final = _counter(
     "server_proposals_committed_total", "Client writes applied by this node, whichever node received them."
 )
 PROPOSALS_FAILED: Final = _counter(
-    "server_proposals_failed_total", "Writes from this node's clients that were rejected or timed out."
+    "server_proposals_failed_total",
+    "Proposals from this node that failed, for example from overload, lack of space or a timeout.",
 )
 READS_PENDING: Final = _gauge("server_reads_pending", "Pending reads from this node's clients.")
 READ_ROUNDS: Final = _counter(
-    "server_read_index_rounds_total", "ReadIndex rounds that confirmed this node's linearizable reads."
+    "server_read_index_rounds_total", "ReadIndex rounds that this node started for linearizable reads."
 )
 WATCHES: Final = _gauge("server_watches", "Open watches on this node.")
 WATCHES_BEHIND: Final = _gauge(
     "server_watches_behind",
-    "Watches that read changes from disk, because they are slow or started at a past revision.",
+    "Watches that are catching up, for example because they are slow or started at a past revision.",
 )
 WATCHES_QUEUED_BYTES: Final = _gauge(
     "server_watches_queued_bytes", "Bytes of watch events queued in memory for clients."
@@ -107,7 +110,7 @@ REQUESTS: Final = _counter(
 )
 REQUEST_SECONDS: Final = _histogram(
     "server_request_duration_seconds",
-    "Request latency. Under load, one in 16 is sampled.",
+    "Request latency. Under load, about one in 16 is sampled.",
     "port",
     "method",
 )
@@ -117,30 +120,43 @@ WAL_FSYNC_SECONDS: Final = _histogram(
     "disk_wal_fsync_duration_seconds",
     "Latency of log writes, including fsync.",
 )
-APPLY_SECONDS: Final = _histogram("server_apply_duration_seconds", "Time to apply a batch of committed entries.")
-SLOW_APPLIES: Final = _counter("server_slow_apply_total", "Batches that took longer than 0.1 s to apply.")
-UNFLUSHED_BYTES: Final = _gauge("disk_unflushed_bytes", "Bytes of log that this node would replay after a crash.")
+APPLY_SECONDS: Final = _histogram(
+    "server_apply_duration_seconds", "Time for which applying a batch of committed entries blocked the event loop."
+)
+SLOW_APPLIES: Final = _counter(
+    "server_slow_apply_total", "Batches that blocked the event loop for over 0.1 s while being applied."
+)
+UNFLUSHED_BYTES: Final = _gauge(
+    "disk_unflushed_bytes", "Approximate bytes of log that this node would replay after a crash."
+)
 BACKGROUND_ERRORS: Final = _counter(
     "disk_background_errors_total",
     "Failed RocksDB flushes and compactions. RocksDB's LOG file has the cause.",
     "database",
 )
-KEYS_ESTIMATE: Final = _gauge("kv_keys_estimate", "RocksDB's estimate of the number of keys.")
+KEYS_ESTIMATE: Final = _gauge(
+    "kv_keys_estimate", "RocksDB's estimate of the number of records, including history and metadata."
+)
 LIVE_BYTES_ESTIMATE: Final = _gauge("kv_live_bytes_estimate", "RocksDB's estimate of the size of the data.")
 STORED_BYTES: Final = _gauge(
-    "kv_stored_bytes", "Disk space used by this node's data. Deleted data counts until RocksDB compacts it."
+    "kv_stored_bytes",
+    "Size of this node's state database, including memtables. Deleted data counts until RocksDB compacts it.",
 )
 HISTORY_BYTES: Final = _gauge("kv_history_bytes", "Size of the key history, before compression.")
 HISTORY_SECONDS: Final = _gauge(
     "kv_history_seconds",
-    "Effective history retention on the leader: --history, or less if disk space is low. If no duration is set, the "
-    "age of the history.",
+    "Effective history retention on the leader: --history, or less if the history was shortened to save space. If no "
+    "duration is set, the age of the history.",
 )
 QUOTA_BYTES: Final = _gauge("server_quota_backend_bytes", "Storage quota in bytes (--quota-bytes), or 0 if disabled.")
 FREE_BYTES: Final = _gauge("disk_free_bytes", "Free space on this node's disk, if the node measures it.")
 MIN_FREE_BYTES: Final = _gauge("disk_min_free_bytes", "Disk space that must stay free (--min-free-bytes).")
 ALARM: Final = _gauge(
-    "server_alarm", "1 if puts are refused because that voter is short of disk space, else 0.", "member", "kind"
+    "server_alarm",
+    "1 if that voter has an alarm of that kind, else 0: quota, disk space, or raised (by a client). Puts are "
+    "refused during an alarm.",
+    "member",
+    "kind",
 )
 ROCKSDB: Final = _gauge(
     "rocksdb_property",
@@ -150,7 +166,9 @@ ROCKSDB: Final = _gauge(
 )
 
 # Peers
-PEER_CONNECTED: Final = _gauge("network_peer_connected", "1 if this node's stream to the peer is open, else 0.", "peer")
+PEER_CONNECTED: Final = _gauge(
+    "network_peer_connected", "1 if this node's streams to the peer are open, else 0.", "peer"
+)
 PEER_SENT_BYTES: Final = _counter("network_peer_sent_bytes_total", "Bytes sent to the peer, without snapshots.", "peer")
 PEER_RECEIVED_BYTES: Final = _counter(
     "network_peer_received_bytes_total", "Bytes received from the peer, without snapshots.", "peer"
@@ -167,7 +185,7 @@ PEER_MATCH_INDEX: Final = _gauge(
 )
 PEER_LAG: Final = _gauge(
     "raft_peer_lag_entries",
-    "Log entries that the peer lacks. Reported only by the leader.",
+    "Log entries that the peer has not acknowledged. Reported only by the leader.",
     "peer",
 )
 PEER_ACTIVE: Final = _gauge(
@@ -232,7 +250,7 @@ AUTH_LOGINS: Final = _counter(
 AUTH_REFUSED: Final = _counter(
     "auth_refused_requests_total",
     "Rejected requests and operations by reason: unauthenticated (no valid token, which is normal before a login); "
-    "denied (no role has the permission).",
+    "denied (no permission, or a certificate that matches no user).",
     "reason",
 )
 

@@ -79,7 +79,7 @@ def _state_path(root: Path) -> Path:
 
 def _caveats(root: Path, identity: Identity, log: SalvagedLog) -> Iterator[str]:
     applied_index = log.first_index - 1
-    added = f"continues it to entry {log.last_index}" if log.last_index > applied_index else "adds nothing to it"
+    added = f"extends it to entry {log.last_index}" if log.last_index > applied_index else "has no usable later entries"
     if log.last_index == applied_index and is_database(root / "raft"):
         added = "was not applied, because it has an earlier format: if the node still starts, start it once first"
     yield f"the state is intact at entry {applied_index}, and the log {added}"

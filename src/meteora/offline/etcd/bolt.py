@@ -146,7 +146,7 @@ class Bolt:
         _, kind, count, _ = PAGE.unpack(self.read(begin, PAGE.size))
         size_bytes = count * _LEAF_ELEMENT.size
         if not (kind == LEAF or (kind == BRANCH and count)) or begin + PAGE.size + size_bytes > end:
-            raise damaged(begin, "a page is neither a branch nor a leaf")
+            raise damaged(begin, "a page is neither a branch nor a leaf, or has an invalid element count")
         return kind, self.read(begin + PAGE.size, size_bytes)
 
     def _items(self, begin: int, end: int, elements: bytes) -> Iterator[Item]:
