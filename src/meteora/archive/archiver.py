@@ -41,7 +41,10 @@ STALL_SECONDS: Final = 4.0
 """Seconds that a standby waits for a new file while the archive is behind the cluster."""
 
 MAX_STALL_MULTIPLIER: Final = 32
-"""Maximum multiple of `STALL_SECONDS`. Each takeover doubles the wait, so slow archivers stop deposing each other."""
+"""Maximum multiple of `STALL_SECONDS`.
+
+A takeover after a stall doubles the wait, so that slow archivers stop deposing each other.
+"""
 
 USERS_SECONDS: Final = 10.0
 """Seconds between checks for changes to users and roles."""
@@ -76,7 +79,7 @@ class Archiver:
         self._is_stopped = False
         self._claimant = Claimant(round(keep_seconds * 1000))
         self._recording: Recording | None = None
-        """The most recent term."""
+        """The most recent term that started maintenance."""
         self._has_seen_files = False
         self._term_began = asyncio.Event()
         self._timeline_began = asyncio.Event()
@@ -223,7 +226,7 @@ class Archiver:
         return newest
 
     async def _run_maintenance(self) -> None:
-        """Run one maintenance round, and wait until the next one is due."""
+        """As the writer, run one maintenance round and wait until the next is due. Otherwise wait for a new term."""
         self._term_began.clear()
         if self._recording is None or self.progress.role != "writer":
             await self._term_began.wait()

@@ -1,7 +1,7 @@
 """Base backups and user files, which both use the backup format. All I/O blocks.
 
-Only a backup contains password hashes. When users change, the archiver therefore downloads a full backup and keeps only
-the user records.
+The user API does not return password hashes. When users change, the archiver therefore downloads a full backup and
+keeps only the user records.
 """
 
 import io
@@ -67,7 +67,7 @@ def take(
 
 
 def _users_file(timeline: ArchiveTimeline, version: int, moment: Base) -> UsersFile:
-    """Name a new user file. It sorts after other files of the same version, regardless of the clock."""
+    """Name a new user file. It sorts after files of the same version and revision, regardless of the clock."""
     others: list[Base | UsersFile] = [*timeline.bases, *timeline.users] if version == timeline.users_version else []
     unix_ms = max([moment.unix_ms, *(each.unix_ms + 1 for each in others if each.revision == moment.revision)])
     return UsersFile(version, timeline.users_version, moment.revision, unix_ms)

@@ -34,9 +34,9 @@ class Facts(NamedTuple):
     A block without revisions may correct the timestamp of `revision`.
     """
     ttls: Numbers
-    """Pairs of lease id and granted TTL in seconds, for the leases that the events refer to."""
+    """Pairs of lease id and granted TTL in seconds, for the events' leases that still existed when looked up."""
     leases: Numbers
-    """Pairs of id and TTL for leases granted since the writer's last lease list. TTL 0 means expired or revoked."""
+    """Pairs of lease id and TTL: a full list, or the changes since the last list. TTL 0 means expired or revoked."""
     has_all_leases: bool
     """Whether `leases` is a full list rather than a delta."""
 

@@ -21,7 +21,7 @@ PART_BYTES: Final = 8 << 20
 
 SHORT_BYTES: Final = 1 << 20
 LONG_TIMEOUT: Final = "120s"
-"""Timeout for requests larger than `SHORT_BYTES`. obstore's default of 30 s is too short on a slow link."""
+"""Default timeout for requests larger than `SHORT_BYTES`. obstore's own 30 s is too short on a slow link."""
 
 RETRIES: Final = 5
 FIRST_PAUSE: Final = timedelta(milliseconds=100)
@@ -96,7 +96,10 @@ class Bucket(Location):
 
 
 def _store_at(url: str, **defaults: str) -> ObjectStore:
-    """Return a store, using `defaults` for unset variables. `client_options` would discard the environment's."""
+    """Return a store, using `defaults` for unset environment variables.
+
+    Passing them as `client_options` would discard the options set in the environment.
+    """
     added = {name: value for name, value in defaults.items() if name not in os.environ}
     os.environ.update(added)
     try:

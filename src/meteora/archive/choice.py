@@ -108,7 +108,10 @@ def successive_timelines(location: Location) -> list[ArchiveTimeline]:
 
 
 def _places(timelines: list[ArchiveTimeline], target: Target) -> list[Place]:
-    """Return the target's point on each timeline, newest first. Only a revision matches superseded timelines."""
+    """Return the target's point on each timeline that contains it, newest first.
+
+    Superseded timelines are skipped unless the target is a revision.
+    """
     places: list[Place] = []
     for timeline in reversed(timelines):
         if not timeline.bases or (target.revision == inf and any(each.timeline.follows(timeline) for each in places)):

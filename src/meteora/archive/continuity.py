@@ -1,8 +1,9 @@
 """The check that a cluster's history continues its timeline.
 
 A cluster whose disks were rolled back keeps its id, but its revisions diverge. It wrote all diverging revisions after
-the timeline's end. The check therefore finds a revision well before that end whose timestamp matches in the cluster and
-the archive, and compares all later events. If there is none, it compares all events that both have.
+the timeline's end. The check therefore samples revisions for one well before that end whose timestamp matches in the
+cluster and the archive, and compares all later events. If there is none, the comparison starts at the oldest sampled
+revision that the cluster still has a timestamp for.
 """
 
 import asyncio
@@ -22,7 +23,7 @@ from meteora.pb import common_pb2, maintenance_pb2
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 
 COMPARED_MS: Final = 2 * JITTER_MS
-"""Window at the end of a timeline in which events are always compared, in milliseconds."""
+"""Milliseconds at the end of a timeline in which a matching timestamp does not replace comparing the events."""
 
 TIMED_REVISIONS: Final = 5_000
 """Maximum revisions per timestamp request."""
@@ -72,7 +73,7 @@ async def ensure_same_history(store: EtcdStore, timeline: ArchiveTimeline) -> No
     revisions = sorted(each for each in archived if each >= unbroken)[-TIMED_REVISIONS:]
     reply = await store.ask(REVISION_TIMES, maintenance_pb2.RevisionTimesReq(revisions=revisions))
     kept = {revision: unix_ms for revision, unix_ms in zip(revisions, reply.unix_ms, strict=True) if unix_ms}
-    # This raises `HistoryGone` if nothing is left to compare.
+    # This raises `HistoryGone` if the cluster has compacted the last recorded revision.
     await store.ask(RANGE, rpc_pb2.RangeRequest(key=ALL, revision=timeline.recorded_revision, count_only=True))
     if not kept:
         return

@@ -46,7 +46,7 @@ class Coverage:
             return
         for file in timeline.users:
             self._is_whole(file)
-        # Older files are left over from a removal in progress.
+        # No restore needs the change files that precede the oldest base backup.
         needed = [each for each in timeline.changes if not timeline.bases[0].includes(each)]
         self.problems += self._holes(needed)
         readable = [self._readable(each) for each in needed]

@@ -1,6 +1,7 @@
 """Archive file names, and the timeline metadata derived from a listing.
 
-A name consists of a folder and the fields of one of the tuples below. Times are Unix milliseconds unless noted.
+Except for the claim's, a name consists of a folder and the fields of one of the tuples below. Times are Unix
+milliseconds unless noted.
 """
 
 import re
@@ -198,7 +199,8 @@ def timelines_of(location: Location) -> list[ArchiveTimeline]:
     if newer := [version for version, _ in found if version != FORMAT_VERSION]:
         raise ArchiveRefused(f"the archive has format {max(newer)}: use the release that wrote it, or a later one")
     timelines = [ArchiveTimeline(location, timeline_id, sizes) for _, timeline_id in found]
-    # A restore raises the revision regardless of the clocks. A break does not.
+    # A restore raises the revision, so clusters sort by revision regardless of their clocks. A disk rollback does not,
+    # so one cluster's timelines sort by their number of breaks.
     latest = {
         timeline.cluster_id: timeline.revision for timeline in sorted(timelines, key=lambda timeline: timeline.revision)
     }

@@ -30,7 +30,7 @@ class ArchivedLeases:
         self._has_news = False
 
     async def ttls(self, leases: set[int]) -> Numbers:
-        """Return the id and granted TTL of each given lease that still exists."""
+        """Return the id and granted TTL of each given lease that is cached or still exists."""
         recent = self._recent
 
         async def ask(lease: int) -> None:

@@ -46,10 +46,10 @@ class Location(Protocol):
 
     @abstractmethod
     def remove_partial_files(self) -> None:
-        """Remove partial files left by killed writers."""
+        """Remove partial files left by killed writers, if the storage allows it."""
 
     def put(self, name: str, content: bytes = b"") -> None:
-        """Store a small file."""
+        """Store a file whose content is already in memory."""
         self.write(name, [content])
 
 

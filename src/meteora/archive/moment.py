@@ -1,7 +1,6 @@
 """Reconstruction of the state at a point in time, from a base backup and later events. Blocks.
 
-A scratch database holds the records of a node's state, without history, so memory use does not grow with the number of
-keys or events.
+A scratch database holds the records of a node's state, without history, so the keys and events need not fit in memory.
 """
 
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -123,7 +122,7 @@ class Moment:
         self._place = place
         self._users: list[Pair] = []
         self._leases: set[int] = set()
-        """Lease ids from the last lease list. The database keeps the TTL of every lease seen so far."""
+        """Ids of the leases to restore. The database also keeps the TTLs of leases that no longer exist."""
         write_all(database, self._base_records())
         self._level = decode_level(Path(self.timeline.name(base)), database.get(LEVEL_KEY))
 
@@ -142,7 +141,10 @@ class Moment:
                 yield record_key, record
 
     def advance(self) -> None:
-        """Apply blocks up to the target. If one is unreadable, raise `ArchiveDamaged` with the last good revision."""
+        """Apply blocks up to the target.
+
+        If a needed block is unreadable, raise `ArchiveDamaged` with the last good revision.
+        """
         try:
             write_all(self._database, self._block_writes(self._place))
         except ArchiveDamaged as error:
@@ -170,8 +172,8 @@ class Moment:
                     self._leases.update(lease for lease, _ in facts.leases)
                     self._leases.difference_update(lease for lease, ttl_seconds in facts.leases if not ttl_seconds)
                     if self._base.includes(file):
-                        # Only timestamps show that this list predates the base backup, so keep both. An extra lease has
-                        # no keys and expires.
+                        # This lease list predates the base backup only by timestamps, which may be wrong, so keep the
+                        # leases of both. An extra lease has no keys and expires.
                         self._leases |= of_base
                     yield from _lease_writes(facts.leases)
         except ArchiveDamaged:

@@ -39,7 +39,7 @@ def match_in(moment: Moment, unix_ms: float) -> Match:
 
 
 def _times_after(moment: Moment) -> Iterator[tuple[int, int, int]]:
-    """Yield later revisions with their timestamp and their writer's start time. Stop silently at corruption."""
+    """Yield each later entry of `Facts.times` with its writer's start time. Stop silently at corruption."""
     last = moment.revision
     with suppress(ArchiveDamaged):
         for file, block in blocks_after(moment.timeline, Base(moment.revision, moment.unix_ms, 0)):

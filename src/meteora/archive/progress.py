@@ -13,7 +13,7 @@ class Progress:
 
     def __init__(self) -> None:
         self.role: Literal["starting", "writer", "standby"] = "starting"
-        """The current role. A writer keeps it across errors, until it finds another archiver's claim."""
+        """The current role. A writer keeps it across errors, until it finds that it no longer holds the claim."""
         self.revision = 0
         """The last archived revision."""
         self.failures = 0

@@ -1,7 +1,7 @@
 """One writer term: claim the timeline, then store revisions in blocks for the lifetime of one connection.
 
-Rule: the writer stores one file at a time, and checks its claim before each. Its files therefore leave no holes, and a
-deposed writer adds at most one file.
+Rule: the writer stores one block at a time, and checks its claim before each. Its blocks therefore leave no holes, and
+a deposed writer adds at most one block.
 """
 
 import asyncio
@@ -43,20 +43,20 @@ UNTHINNED_MS: Final = MARK_MS / THINNED_SHARE
 """Age in milliseconds below which the cluster does not downsample its timestamps."""
 
 MAX_SKEW_MS: Final = 60_000
-"""Maximum lead of a writer's start time over this host's clock, when following a cluster clock that is ahead.
+"""Maximum milliseconds by which a cluster's timestamp may push a writer's start time ahead of this host's clock.
 
-The cap matters because later writers cannot use a lower number.
+The start time is also the writer's number, and later writers cannot use a lower number.
 """
 
 _log = get_logger("archive")
 
 
 class Deposed(Exception):
-    """Another archiver has claimed the timeline."""
+    """This archiver no longer holds the timeline's claim."""
 
 
 def _writer_after(earlier: int) -> int:
-    """Return the number of a writer that starts now."""
+    """Return a writer number: about the current Unix time in nanoseconds, but greater than `earlier`."""
     return max(time.time_ns(), earlier + 1) + secrets.randbelow(1_000_000)
 
 
@@ -77,15 +77,15 @@ class Recording:
         self._revision = timeline.recorded_revision
         """The last revision added to a block."""
         self._unix_ms = timeline.unix_ms
-        """The archived timestamp of that revision."""
+        """The archived timestamp of that revision. Initially the timeline's end time."""
         self._has_delayed_time = False
         """Whether the last block needs a new writer number, which marks earlier timestamps as uncertain."""
         self.stored_revision = progress.revision = timeline.recorded_revision
-        """The last revision covered by a stored file or a gap."""
+        """The last revision covered by a stored change file or a gap."""
         self.is_connected = False
         """Whether the term is connected to a cluster that passed the continuity check."""
         self.must_compare_users = any(each.revision >= timeline.revision for each in timeline.users)
-        """Whether the archived users still need comparing, because no later revision rules out a rollback."""
+        """Whether to compare the archived users with the cluster's, as no later revision rules out a disk rollback."""
         self.is_over = threading.Event()
 
     async def run(self, on_checked: Callable[[], object]) -> None:
@@ -131,16 +131,20 @@ class Recording:
                 raise errors.exceptions[0] from None
 
     def _restart_after(self, unix_ms: int) -> None:
-        """Move the writer's start past a delayed timestamp. Raise `Interrupted` if a file already uses its number.
+        """Advance the writer's number (its start time) to a delayed timestamp, within `MAX_SKEW_MS`.
 
-        The first block never interrupts, so each term stores a block however slow the cluster is.
+        Raise `Interrupted` if a file already uses the old number. A delayed timestamp thus never rejects a term's first
+        block, so archiving progresses even on a slow cluster.
         """
         if self._blocks:
             raise Interrupted
         self._writer = _writer_after(max(self._writer, min(unix_ms, now_ms() + MAX_SKEW_MS) * 1_000_000))
 
     async def _record_gap(self) -> None:
-        """Record a gap, which also starts each new timeline. The next term resumes after it, during the base backup."""
+        """Record a gap up to the cluster's current revision, where the next term resumes.
+
+        A new timeline also starts with a gap.
+        """
         if self.stored_revision:
             _log.warning("revisions were compacted before they were archived", after=self.stored_revision)
         self._progress.mark_unrestorable()

@@ -21,7 +21,7 @@ JITTER_MS: Final = 2_000
 """Maximum difference in milliseconds between two readings of a revision's timestamp, given correct clocks."""
 
 WRONG_START_MS: Final = 86_400_000
-"""Initial period of a timeline in which a backward step may correct a jump from before the timeline started."""
+"""Milliseconds from a timeline's start in which a backward clock step may correct a jump from before that start."""
 
 
 class Stamp(NamedTuple):
@@ -47,7 +47,7 @@ def revision_at(timeline: ArchiveTimeline, unix_ms: float) -> int:
 
 
 def _stamps_of_changes(timeline: ArchiveTimeline, unix_ms: float) -> Iterator[Stamp]:
-    """Yield all stamps of the files in which the clock may cross `unix_ms`, and at most one for other files.
+    """Yield the timestamps needed to locate `unix_ms`, reading only some files and using the names of the rest.
 
     A file's name carries its highest timestamp. Raises `ArchiveDamaged` if a merge has removed a file.
     """
@@ -100,5 +100,5 @@ def choose_revision(stamps: Sequence[Stamp], unix_ms: float, present_ms: float) 
 
 
 def _has_jump(lengths: list[float], least_ms: float) -> bool:
-    """Return whether the steps include a large forward jump without a matching backward step."""
+    """Return whether the clock steps include a large forward jump without a matching backward step."""
     return sum(each >= least_ms for each in lengths) > sum(each <= -least_ms / 2 for each in lengths)

@@ -51,7 +51,7 @@ class _Compared(NamedTuple):
 
 
 class ArchiveUndo:
-    """One undo: call `plan`, and then `apply`. Both block, and raise an `ArchiveError` or a `RequestError`."""
+    """One undo: call `plan`, and then `apply`. Both block, and can raise an `ArchiveError` or a `RequestError`."""
 
     _store: EtcdStore
 
@@ -69,7 +69,7 @@ class ArchiveUndo:
         )
 
     def apply(self) -> int:
-        """Apply the plan and return the new revision. Raise `UndoConflict` if a key changed since planning.
+        """Apply the plan and return the new revision. Raise `UndoConflict` if a key to revert has changed since.
 
         An attempt with an unknown outcome is not retried. A new plan shows whether it was applied.
         """
@@ -166,7 +166,7 @@ class ArchiveUndo:
         return own_place_of(self._location, target, header.cluster_id, header.revision, self._warn)
 
     async def _ensure_continued(self, timeline: ArchiveTimeline) -> None:
-        """Check for a break that no archiver has recorded, as far as the history and the user's permissions allow."""
+        """Check that the cluster has not diverged from the timeline, as far as its history and permissions allow."""
         if self._planned_at < timeline.revision:
             raise question("the cluster has lost revisions of its timeline", [timeline])
         try:

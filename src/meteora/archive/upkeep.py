@@ -28,7 +28,7 @@ BASE_MS: Final = 86_400_000
 """Milliseconds between base backups of a changing cluster, capped at half the retention period."""
 
 BUSY_BASE_MS: Final = 3_600_000
-"""Shorter interval for when the changes outgrow the last base backup, because a restore must read them all."""
+"""Shorter base backup interval, used once the changes outgrow the last backup, as a restore must read them all."""
 
 SILENCE_MS: Final = 600_000
 """Claim age in milliseconds below which a timeline counts as live, however short its retention period."""
@@ -43,18 +43,21 @@ _log = get_logger("archive")
 
 
 class Upkeep:
-    """One process's maintenance state. `check` runs between steps and may raise. `now` is always a fresh claim."""
+    """One process's maintenance state.
+
+    `check` runs between steps and may raise. `now` is a claim that supplies the time and the retention period.
+    """
 
     def __init__(self, check: Callable[[], object]) -> None:
         self._check = check
         self._damaged: set[File] = set()
-        """Files that this process could not read."""
+        """Files that this process found missing or corrupt."""
         self._verified: set[Base] = set()
         """Base backups that retention verified since the last backup or audit. Cached, as deletes may keep failing."""
         self._audit_at_ms = 0
 
     def lacks_base(self, timeline: ArchiveTimeline) -> bool:
-        """Return whether the latest revision and users cannot be restored from any base backup."""
+        """Return whether the latest revision or users cannot be restored from the newest usable base backup, if any."""
         if not (usable := self._usable_bases(timeline)):
             return True
         revision = usable[-1].revision
@@ -79,7 +82,7 @@ class Upkeep:
         ]
 
     def audit(self, timeline: ArchiveTimeline, now: Claim) -> None:
-        """Verify the files that the latest state needs, unless this process verified or replaced them within a day."""
+        """Verify the files that the latest state needs, if it is restorable and an audit is due (once a day)."""
         if now.running_ms < self._audit_at_ms or self.lacks_base(timeline):
             return
         base = self._usable_bases(timeline)[-1]
@@ -89,7 +92,7 @@ class Upkeep:
         self.postpone_audit(now)
 
     def postpone_audit(self, now: Claim) -> None:
-        """Postpone the next audit, because the latest state depends on no unverified file."""
+        """Schedule the next audit in a day. Call this after an audit or a new base backup."""
         self._audit_at_ms = now.running_ms + BASE_MS
         self._verified.clear()
 

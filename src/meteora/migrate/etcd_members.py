@@ -21,7 +21,7 @@ class Fetched(NamedTuple):
 
     members: list[rpc_pb2.Member]
     snapshots: list[tuple[rpc_pb2.StatusResponse, BinaryIO]]
-    """The status and snapshot of each member that responded."""
+    """The status and snapshot of each etcd member that responded."""
     silent: list[str]
     """The endpoints that failed, each with the cause."""
     nodes: list[str]

@@ -142,8 +142,8 @@ class EtcdStore:
                 continue
             last = page.kvs[-1].key
             width, pages_ahead = _position(last) - _position(page.kvs[0].key), PAGES_AHEAD
-            # Meteora rejects a range start above the maximum key length. In that case the next page repeats one key, so
-            # the limit is at least 2.
+            # A zero byte after a maximum-length key would give a range start that Meteora rejects. The next page then
+            # repeats that key, so the limit is at least 2.
             request.key = last if len(last) == MAX_KEY_BYTES else last + b"\x00"
             request.limit = min(len(page.kvs) * PAGE_BYTES // page.ByteSize() + 2, 2 * request.limit, MAX_PAGE_KEYS)
 

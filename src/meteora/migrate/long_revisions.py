@@ -25,7 +25,7 @@ PAGE_KEYS: Final = 500
 
 
 async def replay_as_one_request(copy: EtcdStore, leases: CopiedLeases, events: Sequence[kv_pb2.Event]) -> bool:
-    """Replay one revision on Meteora. Return False, changing nothing, if no single request produces these events."""
+    """Replay one revision on Meteora. Return False, changing nothing, if no equivalent single request is found."""
     revision = events[0].kv.mod_revision
     first = await copy.ask(RANGE, rpc_pb2.RangeRequest(key=events[0].kv.key, keys_only=True))
     ensure_revision(first.header.revision, revision - 1)

@@ -54,7 +54,7 @@ class CopyTarget(Protocol):
 def in_parts(
     items: Iterable[Sequence[_Item]], max_items: int = REQUEST_ITEMS, max_bytes: int = REQUEST_BYTES
 ) -> Iterator[list[_Item]]:
-    """Combine sequences into batches that fit in one request, without splitting a sequence."""
+    """Combine sequences into batches within the limits. An oversized sequence is not split, but yielded alone."""
     part: list[_Item] = []
     size_bytes = 0
     for each in items:

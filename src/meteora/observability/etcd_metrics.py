@@ -1,6 +1,6 @@
 """The metrics of `--etcd-metrics`, with the names and labels that etcd's alerts and dashboards use.
 
-Rule: a metric is listed only if a node measures the same thing as etcd. Member labels are hexadecimal ids.
+Rule: a metric is listed only if a node has an equivalent measurement. Member labels are hexadecimal ids.
 """
 
 from typing import Final

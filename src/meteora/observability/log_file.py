@@ -31,7 +31,7 @@ class LogFile(UnblockedOutput):
         super().__init__(self._open(), self._report_loss, name, max_waiting_bytes)
 
     def finish(self) -> bool:
-        """Drain the queue while the disk makes progress, then close the file. Return False if lines remain."""
+        """Drain the queue while the disk makes progress. Return whether it drained, and close the file if so."""
         is_finished = super().finish()
         if is_finished:
             os.close(self._descriptor)

@@ -12,8 +12,9 @@ Rules:
 - An event is one line: no value can start another line or move the cursor.
 - Logging never raises. A value that can't be converted is replaced by its type name. A line that can't be written is
   dropped.
-- A line is written before the call returns, because the last lines before a crash matter most. Nothing is therefore
-  logged per request. A node does not wait for a stalled reader (`meteora.observability.standard_streams`).
+- A line is normally written before the call returns, because the last lines before a crash matter most. Routine
+  requests are therefore not logged. A node does not wait for a stalled reader
+  (`meteora.observability.standard_streams`).
 - This module builds on the standard library's `logging`. A program that uses Meteora's client receives these events in
   its own handlers. Warnings and errors from other libraries appear in this format.
 """
@@ -39,7 +40,7 @@ MAX_VALUE_CHARACTERS = 10_000
 """Length at which values are truncated. A traceback fits, but a large stored value in an error message does not."""
 
 MAX_REMEMBERED_EVENTS = 1_000
-"""Events that an `OnceLog` remembers: more than any cluster has peers, and less than 1 MB."""
+"""Default number of events that a `OnceLog` remembers: far more than a cluster has peers."""
 
 _NAMESPACE = "meteora"
 _LEVELS: dict["LogLevel", int] = {
@@ -97,7 +98,7 @@ def get_logger(component: str) -> "Logger":
 class Logger:
     """A structured logger for one component.
 
-    A call below the configured level costs about as much as a dictionary lookup.
+    A call below the configured level is cheap, because its fields are not formatted.
     """
 
     __slots__ = ("_logger",)

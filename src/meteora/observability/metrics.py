@@ -2,7 +2,7 @@
 
 Rules:
 
-- Where etcd has the same metric, the name is etcd's with `meteora_` in place of `etcd_`.
+- Where etcd has the same metric, the name is usually etcd's with `meteora_` in place of `etcd_`.
 - This module stores no values. Components keep plain integer counters, which are read on each scrape. There is no
   global registry, because several nodes may run in one process.
 - Labels never contain keys, values, user names or client addresses.

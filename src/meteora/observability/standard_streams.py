@@ -82,7 +82,7 @@ class UnblockedOutput(io.RawIOBase):
         return os.isatty(self._descriptor)
 
     def write(self, data: Any, /) -> int:
-        """Queue the data, or count its lines as lost. Never blocks."""
+        """Queue the data, or count its lines as lost. Never waits for I/O."""
         piece = bytes(data)
         for copy in self.copies:
             copy.write(piece)
@@ -153,7 +153,8 @@ class UnblockedOutput(io.RawIOBase):
             try:
                 piece = piece[os.write(self._descriptor, piece) :]
             except BlockingIOError:
-                # Another process that shares the pipe or terminal may have made it non-blocking.
+                # The descriptor may be non-blocking, for example because of another process that shares the pipe or
+                # terminal.
                 select.select((), (self._descriptor,), ())
             except OSError as error:
                 self.failure = error.strerror or str(error)
@@ -178,7 +179,7 @@ def unblock_stderr() -> None:
 
 
 def copy_stderr_to(output: UnblockedOutput) -> None:
-    """Copy the unblocked standard error to `output` until exit, so that `output` also receives fatal errors."""
+    """Copy `sys.stderr`, including fatal errors, to `output` until exit, if `unblock_stderr` has run."""
     if _stderr is not None and not os.path.sameopenfile(_stderr.fileno(), output.fileno()):
         _stderr.copies.append(output)
     atexit.register(output.finish)

@@ -182,7 +182,7 @@ def opened(root: Path, bump_revision: int | None = None) -> Iterator[NewCluster]
 
 
 def seconds_ahead(revision: int) -> float:
-    """Return the seconds until the wall clock reaches a revision; negative if it has passed it."""
+    """Return the seconds until the clock-derived revision reaches `revision`; negative if it has passed it."""
     return seconds_until(revision, time.time())
 
 

@@ -61,7 +61,7 @@ from meteora.storage.snapshot_files import Manifest, TablesWriter, make_empty, r
 from meteora.storage.throttle import Unthrottled
 
 ReportProgress = Callable[[int], object]
-"""A progress callback, called periodically with the number of bytes read."""
+"""A progress callback, called periodically with the progress in bytes of the input file."""
 
 
 _METADATA_KEYS: Final = (APPLIED_KEY, MEMBERSHIP_KEY, LEVEL_KEY, META_KEY)
@@ -288,7 +288,7 @@ def is_clock_before(unix_seconds: float) -> bool:
 
 
 def _origin(header: Header | None) -> int:
-    """Return a backup's cluster id, or 0 if etcd wrote it or the id is malformed: the data is still usable."""
+    """Return the header's cluster id, or 0 without a header or with a malformed id: the data is still usable."""
     return int(header.cluster_id, 16) if header and re.fullmatch("[0-7][0-9a-f]{15}", header.cluster_id) else 0
 
 
@@ -314,7 +314,7 @@ def _make_member(
 ) -> int:
     """Add an identity and a log to the state at `position` (index, term). Return the first revision.
 
-    `origin` is the source cluster's id, or 0 if the source is not a Meteora cluster.
+    `origin` is the id of the source Meteora cluster, or 0 if none is known.
     """
     with closing(DataDirectory.open(work, node_id)) as directory:
         member = member._replace(instance_id=directory.create_identity(node_id, secrets.randbits(63) + 1).instance_id)

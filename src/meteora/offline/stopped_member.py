@@ -55,7 +55,7 @@ class StoppedMember(NamedTuple):
         return any(each is not None and each.instance_id in (0, self.identity.instance_id) for each in records)
 
     def is_majority(self, identities: Collection[Identity]) -> bool:
-        """Return whether `identities` form a quorum, both before and after the log's membership changes."""
+        """Return whether `identities` form a quorum of both `stored_members` and `members`."""
         return all(_is_majority(identities, each) for each in (self.stored_members, self.members))
 
     @contextmanager
@@ -113,7 +113,7 @@ def _is_majority(identities: Collection[Identity], members: Members) -> bool:
 
 
 def member_identity(root: Path) -> Identity:
-    """Return the identity in a store. Raise `DataDirectoryError` unless its state can be trusted."""
+    """Return a store's identity. Raise `DataDirectoryError` if it has no cluster, is mid-recovery or has diverged."""
     identity = read_identity(root)
     if identity is None or not identity.cluster_id:
         raise DataDirectoryError(f"{root} is not the data directory of a cluster member")
@@ -145,7 +145,7 @@ def refuse_lost_log(store: Path) -> None:
 
 
 def refuse_aside(name: Path) -> None:
-    """Raise `DataDirectoryError` if the only data in a directory is a state that was set aside."""
+    """Raise `DataDirectoryError` if `name` is a former member's old state, or holds one and has not rejoined."""
     with directory_errors(name):
         aside = name if is_aside(name) else last_aside(store_of(name))
     if aside is not None:
@@ -165,13 +165,13 @@ def refuse_member_folder(name: Path) -> None:
 
 
 def is_aside(path: Path) -> bool:
-    """Return whether a node has set its state aside in the directory `path`. Raises `OSError`."""
+    """Return whether `path` is a `removed-*` or `damaged-*` directory with a node's old state. Raises `OSError`."""
     is_named_so = any(path.absolute().match(f"{cause}-{STAMP}") for cause in ("removed", "damaged"))
     return is_named_so and (path / "identity").exists() and not (path / LOCK).exists()
 
 
 def last_aside(store: Path) -> Path | None:
-    """Return the latest set-aside state, or None if there is none or the node has rejoined. Raises `OSError`."""
+    """Return the newest `removed-*` or `damaged-*` directory, if any, unless the node rejoined. Raises `OSError`."""
     identity = read_identity(store)
     if identity is not None and identity.cluster_id:
         return None

@@ -1,4 +1,4 @@
-"""Verification of all data that a stopped node has on disk.
+"""Verification of a stopped node's identity, log and current state.
 
 The check writes nothing to the directory, and locks it so that no node can start. Corruption in one component does not
 stop the other components from being checked.

@@ -48,7 +48,10 @@ def general_steps(file: str) -> Iterator[str]:
 
 
 def _names_of_voters(members: Members) -> dict[int, str]:
-    """Return a unique name for each voter, because etcd treats URLs with the same name as one member."""
+    """Return each voter's name, or node-ID if it is empty or shared: etcd treats equal names as one member.
+
+    Learners that await automatic promotion count as voters.
+    """
     names = {node_id: each.name for node_id, each in members.by_id.items() if not members.is_replica(node_id)}
     taken = list(names.values())
     return {node_id: name if name and taken.count(name) == 1 else f"node-{node_id}" for node_id, name in names.items()}

@@ -23,7 +23,7 @@ MAX_ITEM_BYTES: Final = HIGHEST_MAX_REQUEST_BYTES + MAX_KEY_BYTES
 """Maximum size of a key plus its value. No node could accept a larger item."""
 
 MAX_DEPTH: Final = 32
-"""Maximum tree depth. Each branch has at least two children, so a deeper tree would not fit on a disk."""
+"""Maximum tree depth. Each branch has at least two children, so a deeper tree would need billions of pages."""
 
 MAGIC: Final = 0xED0CDAED
 VERSION: Final = 2
@@ -56,7 +56,7 @@ class _Meta(NamedTuple):
 
 
 class Bolt:
-    """A bbolt database in a seekable file. All methods raise `BackupDamaged` if it is corrupt or unreadable."""
+    """A bbolt database in a seekable file. Methods raise `BackupDamaged` on read errors and detected corruption."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file

@@ -4,12 +4,12 @@
     record   `log_pb2.Record`. An entry overwrites all earlier entries at or above its index
     end      zeros, or the end of the file
 
-Each record's checksum is seeded with the previous record's, so any record can be verified on its own. Python is too
-slow to verify them all. The reader skips only normal entries that are already applied and directly follow the previous
-entry. A torn write is indistinguishable from corruption that hides later records, so both are errors. etcd repairs torn
-writes.
+Each record's checksum is seeded with the previous record's stored checksum, so records can be verified selectively.
+Python is too slow to verify them all. The reader skips the checksums of normal entries that are already applied and
+directly follow the previous entry. A torn write is indistinguishable from corruption that hides later records, so both
+are errors. etcd repairs torn writes.
 
-Rule: even with malformed files, the reader holds one record at a time, plus a few numbers per returned entry.
+Rule: even with malformed files, the reader holds one record at a time, plus a summary of each returned entry.
 """
 
 import os
@@ -39,7 +39,7 @@ _CRC_TABLE: Final = tuple(
 
 
 class Change(NamedTuple):
-    """An entry that may change keys, leases, users or members."""
+    """A log entry or a received snapshot that may change keys, leases, users or members."""
 
     term: int
     index: int  # type: ignore[assignment]  # hides tuple.index
@@ -175,7 +175,7 @@ def _take_entry(log: Log, frame: _Frame, applied_index: int) -> None:
 
 
 def _change_by(entry: log_pb2.Entry) -> Change | None:
-    """Return the entry's change, or None if it modifies no data, like a new leader's empty entry or a login."""
+    """Return the entry's change, or None if the migration can ignore it, like an empty entry or a login."""
     change = Change(entry.term, entry.index)
     if entry.type == _MEMBER_CHANGE:
         return change._replace(of_members=log_pb2.MemberChange.FromString(entry.data))

@@ -28,7 +28,7 @@ class EtcdMember(NamedTuple):
 
 
 class EtcdMembers:
-    """The membership at one log index. All methods can raise `BackupDamaged`."""
+    """The membership at log index `index`, plus any changes applied since. Methods can raise `BackupDamaged`."""
 
     def __init__(self, index: int, by_id: dict[int, EtcdMember], removed: Collection[int] = ()) -> None:
         self.index = index
@@ -61,7 +61,7 @@ class EtcdMembers:
             return cls(snapshot.place.index, by_id, list(map(_id, _children(root, "0", "removed_members"))))
 
     def apply(self, change: MemberChange) -> None:
-        """Apply a committed change, unless etcd rejects it."""
+        """Apply a committed change, unless etcd would reject it for its member id or peer URLs."""
         member_id, known = change.member_id, self.by_id.get(change.member_id)
         if not member_id or member_id in self._removed:
             return

@@ -40,7 +40,7 @@ class Checked(NamedTuple):
     unknown_to_etcd: list[str]
     """The users whose passwords etcd can't check."""
     header: Header | None
-    """Where and when Meteora took the snapshot; None if etcd has written to it."""
+    """Where and when Meteora took the snapshot. None unless the file is an unmodified one written by Meteora."""
     obstacles: list[str]
     """Blockers for an in-place migration."""
 

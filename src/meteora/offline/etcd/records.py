@@ -1,12 +1,12 @@
 """Conversion of an etcd snapshot to state records in key order.
 
 etcd stores changes by revision, whereas a state stores the latest versions by key. A scratch database sorts them, so
-memory use grows only with leases, users and roles, as it does in a node:
+the keys need not fit in memory. Leases, users and roles are held in memory, as in a node. The steps:
 
-1. Each change overwrites or deletes its key's version. For a large value, only the file offset is stored.
+1. Each change overwrites or deletes its key's version. For a large value, only its position in the file is stored.
 2. Each remaining version adds the records for its lease and its large value.
 3. The changes of the last revision become the history, because a watch may start there.
-4. A scan yields all records, and reads the large values in file order.
+4. A scan yields all records, and reads the large values in revision order.
 """
 
 import struct
@@ -80,7 +80,7 @@ class Contents:
     orphans: int = 0
     """The number of keys whose lease is missing. etcd would keep them forever, so they are detached from it."""
     header: Header | None = None
-    """Where and when Meteora took the snapshot; None if etcd has written to it."""
+    """Where and when Meteora took the snapshot. None if etcd created or modified it, or its hash was not checked."""
 
 
 class Conversion:
@@ -93,7 +93,7 @@ class Conversion:
         if checks_hash:
             check_hash(bolt, lambda offset: self._report(_HASHING, offset, bolt.size_bytes))
         self._snapshot = Snapshot(bolt)
-        # Only the hash protects these records.
+        # Only the file's hash protects the `meteora` bucket, so ignore the bucket if the hash is unchecked.
         self._origin = Origin.of(bolt) if checks_hash else None
         self.position = (INDEX, TERM) if self._origin is None else self._origin.position
         """The index and the term of the state."""

@@ -26,9 +26,10 @@ _log = get_logger("swap")
 def read_report(
     database: BinaryIO, snapshots: Path, log_directory: Path, on_progress: Callable[[int], object]
 ) -> tuple[swap_pb2.Report, Survey]:
-    """Read a member's database, snapshot files and log. Blocks. Without a usable log, the report has no ids.
+    """Read a member's database, snapshot files and log. Blocks.
 
-    The callback receives the number of database bytes read. Raises `BackupDamaged` or `OSError`.
+    Without a usable log, the report's `cluster_id` and `member_id` are 0. The callback receives the number of database
+    bytes read. Raises `BackupDamaged` or `OSError`.
     """
     bolt = Bolt(database)
     snapshot = Snapshot(bolt)
@@ -77,7 +78,7 @@ def _describe_log(report: swap_pb2.Report, log: Log, snapshot: Snapshot) -> None
 
 
 def _effective(changes: Sequence[Change], log: Log, snapshot: Snapshot) -> Sequence[Change]:
-    """Return the leading changes that the data already reflects, so that applying them would have no effect."""
+    """Return a prefix of `changes`, possibly empty, that the data is known to reflect already."""
 
     def is_checkable(change: Change) -> bool:
         if change.of_members is not None:

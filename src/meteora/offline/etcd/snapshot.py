@@ -7,7 +7,7 @@
     auth                  `authEnabled`
     authUsers, authRoles  name  ->  authpb.User, authpb.Role
 
-These buckets are the same from 3.4 to 3.7. The remaining buckets describe the membership.
+These buckets are the same from 3.4 to 3.7. This module ignores the others, such as `members`.
 
 Rule: a user gets no access that etcd would deny, so permissions and passwords that etcd cannot use are dropped. The
 exception is an argon2 hash: Meteora wrote it, and etcd replaces it when the password changes.
@@ -73,7 +73,7 @@ def check_hash(bolt: Bolt, on_progress: Callable[[int], object]) -> None:
 
 
 class Snapshot:
-    """One etcd member's data. All methods raise `BackupDamaged` if it is corrupt or its format is too new."""
+    """One etcd member's data. Methods raise `BackupDamaged` if they detect corruption or a format that is too new."""
 
     def __init__(self, bolt: Bolt) -> None:
         self._bolt = bolt
@@ -89,7 +89,7 @@ class Snapshot:
         self.revision = max(self.revision, self.compacted_revision)
 
     def changes(self) -> Iterator[KeyChange]:
-        """Yield the uncompacted changes, oldest first. A key's last change is its current state."""
+        """Yield the changes that survived compaction, oldest first. A key's last change is its current state."""
         for item in self._bucket(b"key"):
             revision = _revision(item.key, item.offset)
             self.revision = max(self.revision, revision)

@@ -3,7 +3,7 @@
 The key digest at a revision is the sum of the checksums of all versions live at that revision. It therefore matches
 across members that stopped or compacted at different revisions.
 
-The scan keeps every key and three numbers per change in memory, as much as etcd's own index does.
+The scan keeps every key and three numbers per change in memory, comparable to etcd's own index.
 """
 
 from array import array
@@ -41,7 +41,7 @@ class Survey:
         is_compacting = compacted != meta.get(b"scheduledCompactRev", b"")
         self._scope = "" if is_compacting else f"compacted at {int.from_bytes(compacted[:8])}"
         self.whole_checksum = _checksum_of_rest(bolt, self._checksums[-1])
-        """The checksum of all data, for comparing restored directories on which etcd has never started."""
+        """The checksum of keys, leases and auth data, for comparing restored directories that etcd has never used."""
         self._others = Digests(
             first_revision=snapshot.compacted_revision,
             rights=self._permissions_checksum(),

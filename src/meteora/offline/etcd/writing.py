@@ -55,7 +55,11 @@ _ENTRY: Final = struct.Struct(">QI")
 
 _MIN_AUTH_REVISION: Final = 1 << 40
 _MAX_AUTH_REVISION: Final = 1 << 52
-"""Bounds in case the clock is wrong. etcd never counts up to the minimum, and reads a JWT's revision as a float64."""
+"""Bounds on the clock-derived auth revision, in case the clock is wrong.
+
+etcd's own counter does not reach the minimum in practice. The maximum exists because etcd reads a JWT's revision as a
+float64.
+"""
 
 _NUMBER: Final = struct.Struct(">Q")
 _revision_key: Final = struct.Struct(">QcQ").pack
@@ -78,7 +82,7 @@ class SnapshotWriter:
         compacted = self.revisions.compacted
         first = next(self._changes(compacted), None)
         self._first_recorded = compacted if first and revision_of(first.new) == compacted else compacted + 1
-        """The first revision with changes in the history. A copy or restore records none for the compacted revision."""
+        """The first revision to read from the history, which may lack the changes of the compacted revision."""
         self._bolt = BoltWriter(self._buckets())
 
     @property
@@ -191,10 +195,10 @@ class _WithLargeValue:
 
 
 def _auth_revision_base(header: Header) -> int:
-    """Return the header's time in microseconds, which exceeds any auth revision that etcd had for this data.
+    """Return the header's time in microseconds, clamped, so as to exceed etcd's earlier auth revisions for this data.
 
     etcd rejects a revoked JWT only because its auth revision is lower than the store's. A state does not keep etcd's
-    auth revision, and a constant would fail on the second rollback.
+    auth revision, and a constant would fail on the second rollback to etcd.
     """
     try:
         microseconds = int(datetime.fromisoformat(header.created_at).timestamp() * 1e6)
