@@ -100,4 +100,4 @@ def _check(path: Path, key: bytes, record: bytes) -> None:
     elif key.startswith(MARKS):
         decode_mark(key, record)
     elif key not in (SESSIONS_DROPPED_KEY, ROLLING_HASH_KEY, UNCONVERTED_KEY):
-        raise Corruption("no release writes this key")
+        raise Corruption("unknown record key")

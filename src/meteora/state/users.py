@@ -245,7 +245,7 @@ def load_auth_record(users: Users, key: bytes, record: bytes) -> None:
             users.is_enabled, users.revision = flag(content["enabled"]), number(content["revision"])
             users.secret = bytes.fromhex(content["secret"])
         else:
-            raise Corruption("no release writes this key")
+            raise Corruption("unknown record key")
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         raise Corruption(f"an authentication record can't be read: {error!r}") from error
 
