@@ -1,6 +1,6 @@
 """Alarms that clients raise through etcd's API. Puts are rejected while an alarm is active.
 
-These are separate from the disk space alarms, which only the affected node can raise and clear.
+These are separate from the disk space alarms, which are derived from measured disk usage.
 """
 
 import struct

@@ -141,7 +141,8 @@ def padding_of(size_bytes: int) -> bytes:
 class BackupReader:
     """A reader for one backup file, starting at the stream's current position.
 
-    Every method raises `BackupDamaged` if the file is not a backup, or is corrupt, truncated or unreadable.
+    The constructor and `records` raise `BackupDamaged` if the file is not a backup, or is corrupt, truncated or
+    unreadable.
     """
 
     def __init__(self, file: BinaryIO) -> None:

@@ -9,7 +9,7 @@ CACHED_BATCHES: Final = 16
 
 
 MAX_CACHED_BYTES: Final = 1 << 20
-"""Maximum bytes of a cached batch. A larger batch has large values and is cheap to decode."""
+"""Maximum bytes of a cached batch. A larger batch usually has large values and is cheap to decode."""
 
 
 class Batches:

@@ -36,7 +36,7 @@ _SESSION_KEY_BYTES = len(session_key(0))
 
 @dataclass
 class FoundState:
-    """The readable content of a state."""
+    """A summary of the records that the check could read."""
 
     keys: int = 0
     sessions: int = 0

@@ -67,7 +67,7 @@ class Command(NamedTuple):
 
     kind: CommandKind
     client_id: int
-    """A random id that is unique to one client. 0 disables deduplication."""
+    """A client's unique id, normally random. 0 disables deduplication."""
     sequence: int
     """Sequence number among this client's writes, starting at 1."""
     first_outstanding: int

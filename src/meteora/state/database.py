@@ -45,8 +45,8 @@ A flush starts at half this size, because writes continue during the flush.
 """
 
 SUSPEND_COMPACTION_AFTER_BYTES: Final = 4 * 1024 * 1024
-"""Bytes after which a long write suspends RocksDB compactions. Its flushes would otherwise trigger compactions that
-compete for CPU while all other writes are blocked.
+"""Bytes after which a long-running write suspends RocksDB compactions, if there is enough disk space. Its flushes would
+otherwise trigger compactions that compete for CPU while all other writes are blocked.
 """
 
 SUSPEND_COMPACTION_SPARE_BYTES: Final = MAX_LEVEL0_TABLES * KEY_VALUE.memtable_bytes
@@ -57,7 +57,7 @@ T = TypeVar("T")
 
 
 class FirstFailure:
-    """A context manager that records the first fatal error and re-raises it on every later entry.
+    """A context manager that records the first fatal error and re-raises it whenever it is entered again.
 
     The state cannot be trusted after such an error.
     """
@@ -77,7 +77,10 @@ class FirstFailure:
 
 
 class StateDatabase:
-    """The database of one state machine. Once the event loop runs, call it only from the loop."""
+    """The database of one state machine.
+
+    Once the event loop runs, call it only from the loop, except for `staging`, which runs on the writer thread.
+    """
 
     def __init__(
         self,
@@ -115,13 +118,13 @@ class StateDatabase:
         self._compactor = self.add_thread("kv merges")
         self._writer = new_thread("kv long writes")
         self._long_write: Throttle | None = None
-        """The throttle of the long write in progress."""
+        """The throttle of the long-running write in progress, if any."""
         self._throttles: set[Throttle] = set()
         """The throttles of all `throttled` work in progress."""
         self._built: list[State] = []
         """States returned by `build` that are neither installed nor discarded."""
         self.are_snapshots_urgent = False
-        """Whether snapshot work has priority, because all clients are waiting for a member's copy of the state."""
+        """Whether snapshot work has priority, because no clients are served until more members have the state."""
 
     @classmethod
     def open(cls, path: Path) -> Self:
@@ -184,11 +187,11 @@ class StateDatabase:
 
     @property
     def has_long_write(self) -> bool:
-        """Whether a long write is in progress."""
+        """Whether a long-running write has begun and has neither completed nor been cancelled."""
         return self._long_write is not None
 
     def abandon_long_write(self) -> None:
-        """Cancel the long write in progress. The state must not be used afterwards."""
+        """Cancel the long-running write, if any. After a cancellation, the state can only be closed or replaced."""
         if self._long_write is not None:
             self._long_write.abandon()
             self._long_write = None
@@ -395,7 +398,7 @@ def _table_bytes(rocks: Rocks) -> int:
 
 
 def _compact(rocks: Rocks, throttle: Throttle, free_bytes: float, history_bytes: int, first_key: bytes) -> int:
-    # The database is open unless this raises: `discard` abandons the work first, and then waits for the threads.
+    # If this does not raise, the database is open: `discard` cancels the work before it waits for the threads.
     throttle.pause()
     tables = rocks.tables()
     needed_bytes = compaction_space_bytes(tables, rocks.property_value("base-level") or 0)

@@ -1,6 +1,6 @@
 """Type checks for the fields of JSON records, so that a wrong type fails during decoding and not later.
 
-All functions raise `ValueError`.
+The functions raise `ValueError` for invalid input.
 """
 
 import json

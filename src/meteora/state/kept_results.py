@@ -131,7 +131,10 @@ def _decode_effect(revision: int, encoded: bytes) -> Result:
 
 
 def read_result(view: View, _: Revisions, command: Command) -> WriteResult:
-    """Return a command's original result. Raises `OutcomeUnknown` if it is not stored or belongs to another write."""
+    """Return a command's original result.
+
+    Raises `OutcomeUnknown` if no result is stored, or if its checksum shows that the request id was reused.
+    """
     record = view.get(result_key(command.client_id, command.sequence))
     if record is None:
         raise OutcomeUnknown("the write was already applied, but its result is no longer stored: read the keys")
@@ -161,7 +164,7 @@ class KeptResults:
             self.count += 1
 
     def keep(self, client_id: int, sequence: int, record: bytes) -> None:
-        """Store a result, and evict the client's oldest one if it has too many."""
+        """Store a result. If the client has too many, evict the one with the lowest sequence number."""
         sequences = self._sequences.setdefault(client_id, [])
         insort(sequences, sequence)
         self.count += 1

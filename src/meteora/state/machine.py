@@ -4,13 +4,13 @@ Rule: one `WriteBatch` holds everything that its entries change: data, sessions,
 applied index and term. All records are in one column family. After a crash, the database is therefore exactly at its
 applied index, and replaying the log from there gives the same state as without the crash.
 
-Some commands affect any number of keys. For these, a thread stages most of the batch (see
-`meteora.state.keyspace.staging`). The event loop keeps running, but applies nothing else.
+The exception is a long-running command, which may affect any number of keys. A thread writes its history in advance
+(see `meteora.state.keyspace.staging`). The event loop keeps running, but applies nothing else.
 
 See `meteora.state.database` for the threads, and `meteora.state.installation` for how a snapshot replaces the state.
 
-An exception during apply is never a client error. It indicates a local disk fault or a bug that affects all replicas,
-so the node stops. After a storage error or `ReleaseTooOld`, every later `apply` raises the same error.
+An error raised during apply is never a client error. It indicates a disk fault, an outdated release or a bug, so the
+node stops. After a storage error or `ReleaseTooOld`, every later `apply` raises the same error.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -62,7 +62,7 @@ from meteora.storage.rocks import WriteBatch
 from meteora.storage.throttle import Throttle, Unthrottled
 
 BATCH_BYTES: Final = 1024 * 1024
-"""Bytes of entries per write. A write holds the GIL for about 3 ms per MiB."""
+"""Soft limit on the bytes of entries per write. A write holds the GIL for about 3 ms per MiB."""
 
 RARE: Final = frozenset(
     {CommandKind.RAISE_LEVEL, CommandKind.CHANGE_USERS, CommandKind.SET_ALARM, CommandKind.MARK_TIME}
@@ -93,7 +93,7 @@ class StateMachine:
     applied_index: int
     applied_term: int
     membership: bytes
-    """The record that `apply_membership` last stored; empty if there was none."""
+    """The encoded membership at `applied_index`, or empty if the state has none."""
     level: int
     """The feature level of the cluster."""
     alarms: frozenset[int]
@@ -111,7 +111,9 @@ class StateMachine:
         self.on_lease: Callable[[int, Lease | None], None] = ignore_lease
         """Callback for each lease that a command changes. It receives None if the lease was revoked or expired."""
         self.on_changes: Callable[[Iterator[KeyChange] | Span, int], None] = _ignore
-        """Callback after each write, with its key changes (a `Span` for a long command) and the latest revision."""
+        """Callback after each write at feature level 2 or later. It receives the key changes (only a `Span` for a
+        long-running command) and the latest revision.
+        """
         self.on_replaced: Callable[[], None] = lambda: None
         """Called when `adopt` has replaced the state."""
         state = load_state(database.path, database.rocks)
@@ -179,7 +181,8 @@ class StateMachine:
         """Apply consecutive command entries, starting at `applied_index + 1`. Return each command's result in order.
 
         With `defer_long`, stop before an entry that would block the event loop, which the caller then passes to
-        `apply_long`. No new write starts after `max_seconds`. `applied_index` shows how far the call got.
+        `apply_long`. Except for the first, no write starts after `max_seconds`. `applied_index` shows how far the call
+        got.
 
         Raises `InvariantViolation` for an unexpected entry. Raises `Corruption` for an unreadable batch,
         `ReleaseTooOld`, `DiskFull` or `DiskFailure`, and these four errors are permanent.
@@ -208,7 +211,7 @@ class StateMachine:
         return results
 
     async def apply_long(self, entry: Entry) -> list[Applied] | None:
-        """Apply the long entry that `apply` stopped at. Nothing else may be applied until this returns.
+        """Apply the entry that `apply` deferred, on a thread. Nothing else may be applied until this returns.
 
         Return None if `abandon_long` was called. Otherwise the result and errors are the same as for `apply`.
         """
@@ -221,7 +224,7 @@ class StateMachine:
 
     @property
     def is_applying_long(self) -> bool:
-        """Whether a long entry is pending or being applied."""
+        """Whether an entry deferred to `apply_long` is pending or being applied."""
         return self.database.has_long_write
 
     def abandon_long(self) -> None:
@@ -245,11 +248,11 @@ class StateMachine:
 
     @property
     def has_work(self) -> bool:
-        """Whether a sweep or a conversion is unfinished. Each applied entry does a part of it."""
+        """Whether legacy key conversion or cleanup after a compaction is pending. Each command entry advances it."""
         return self._store.has_work
 
     def revisions(self) -> Revisions | None:
-        """Return the latest and the oldest readable revision, or None below feature level 2."""
+        """Return the latest revision and the compacted revision, or None below feature level 2."""
         return self._revisions
 
     @property
@@ -297,7 +300,7 @@ class StateMachine:
             term = entry.term
 
     def _build_long_batch(self, keyspace: KeyspaceStore, entries: Sequence[Entry], throttle: Throttle) -> _BuiltBatch:
-        """Stage a long entry's history, and return the batch with its other changes. May block for a long time."""
+        """Write a long-running entry's history in advance, and return the batch with its other changes. Blocks."""
         last = self.database.new_batch()
         with self.database.staging(throttle) as stage:
             ahead = StagedBatch(last, self.database.new_batch, stage)

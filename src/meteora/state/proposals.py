@@ -21,7 +21,7 @@ from meteora.state.keyspace.transaction import Reach, Transaction, decode, may_c
 from meteora.state.users import Change
 
 MAX_PROPOSAL_BYTES: Final = 1 + COMMAND_OVERHEAD_BYTES + MAX_KEY_BYTES + HIGHEST_MAX_REQUEST_BYTES
-"""Bytes of the largest write that any member accepts. A much larger entry could not be replicated."""
+"""Upper bound in bytes on the writes that members accept. A much larger entry could not be replicated."""
 
 
 _VALUE_DECODERS: Final[Mapping[CommandKind, Callable[[bytes], object]]] = {

@@ -35,7 +35,7 @@ def ranges_to_compact(tables: Sequence[Table], first_key: bytes = b"") -> Iterat
 
 
 def compaction_space_bytes(tables: Sequence[Table], base_level: int) -> int:
-    """Return the disk space that compaction needs if it removes nothing.
+    """Estimate the disk space that a RocksDB compaction needs if it removes nothing.
 
     RocksDB compacts all of level 0 into `base_level` at once, and deeper levels in bounded steps.
     """
@@ -44,7 +44,10 @@ def compaction_space_bytes(tables: Sequence[Table], base_level: int) -> int:
 
 
 def live_data_fit(rocks: Rocks, limit_bytes: float, step: Callable[[], None]) -> bool:
-    """Return whether the uncompressed records fit, ignoring deletion markers and replaced large values. Blocks."""
+    """Estimate whether the live records fit in `limit_bytes` uncompressed. Blocks.
+
+    Deletion markers and replaced large values are not counted.
+    """
     # Start after the records that sweeps delete one by one, because skipping their tombstones would hold the GIL. Each
     # version also accounts for its large value and its lease attachment record.
     for key, record in rocks.scan(bytes([GARBAGE[0] + 1]), END, fills_cache=False):

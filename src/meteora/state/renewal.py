@@ -1,8 +1,9 @@
 """The first revision and the id of a restored or recovered cluster.
 
-Earlier clusters continued from the same data, and clients remember their revisions and fencing tokens, which must never
-be reused. The data has no trace of those timelines, so the wall clock orders them: each starts at a revision derived
-from the current time. Clients also send revisions back, so revisions use as few digits as the data allows.
+Other clusters may have continued from the same data, and clients remember their revisions and fencing tokens, which
+must never be reused. The data has no trace of those timelines, so the wall clock orders them: by default, each starts
+at a revision derived from the current time. Clients also send revisions back, and some lose precision on large numbers,
+so revisions stay below 15 digits if the data allows it.
 
 This assumes that clocks are correct and that a cluster averages less than half of `revisions_per_second`. Then no
 timeline overtakes the clock, regardless of the order in which backups are restored.
@@ -17,7 +18,7 @@ MIN_DISTANCE: Final = 1_000_000_000
 """Revisions that a new timeline skips if the wall clock is not set."""
 
 MIN_SECONDS: Final = 1_000
-"""Minimum skip, in seconds' worth of revisions, if the data is ahead of the clock."""
+"""Minimum revision increase if the data's revision is ahead of the wall clock, in seconds at `revisions_per_second`."""
 
 SKEW_SECONDS: Final = 60
 """Seconds by which a backup's timestamp may be too early, because it comes from another host's clock."""
@@ -89,7 +90,7 @@ class Bump(NamedTuple):
 
 
 def seconds_until(revision: int, now_seconds: float) -> float:
-    """Return the seconds from `now_seconds` until the clock reaches a revision; negative if it has passed it."""
+    """Return the seconds from `now_seconds` to the wall clock time that maps to `revision`. May be negative."""
     clock = _clock_of(revision)
     return (revision - clock.revision_at(now_seconds)) / clock.revisions_per_second
 
@@ -107,5 +108,5 @@ def successor_id(cluster_id: int) -> int:
 
 
 def are_related(cluster_id: int, other_id: int) -> bool:
-    """Return whether two clusters are the same or descend from the same cluster."""
+    """Return whether two cluster ids have the same inherited bits, which indicates a common origin."""
     return cluster_id >> _OWN_BITS == other_id >> _OWN_BITS

@@ -13,13 +13,13 @@ class Outcome(IntEnum):
     """The outcomes of a command. The numbers are part of the rolling hash."""
 
     APPLIED = 0
-    """The command was applied by this entry."""
+    """The command was executed by this entry. Its result may still be a `Refusal`."""
     DUPLICATE = 1
-    """The command was already applied earlier."""
+    """A command with the same request id was already executed."""
     EXPIRED = 2
     """The command was skipped, and it is unknown whether it was applied earlier."""
     REFUSED = 3
-    """The command was rejected, because the state that it was based on has changed."""
+    """An authentication change was rejected, because the state that it was based on has changed."""
 
 
 def encode_outcome(number: int, outcome: Outcome) -> bytes:
@@ -30,8 +30,8 @@ def encode_outcome(number: int, outcome: Outcome) -> bytes:
 class WriteResult(NamedTuple):
     """The result of an applied write.
 
-    The caller gets None instead if the write was applied but this node did not observe the result. That happens if the
-    write arrived in a snapshot, or if another node proposed it first.
+    The caller may get None instead if the write was applied but this node did not observe the result. That happens if
+    the write arrived in a snapshot, or if an earlier attempt applied it.
     """
 
     index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused
@@ -41,11 +41,13 @@ class WriteResult(NamedTuple):
     effect: Result = None
     """The effect of the command, or the reason why it was rejected."""
     replaced: list[bytes | None] | None = None
-    """`Keyspace.replaced` of a put or `TRANSACTION` command that this node has just applied, which saves a history
-    read. Empty for a delete of a missing key.
+    """`Keyspace.replaced` of a just-applied `TRANSACTION`, or of a put without `keeps_result`. It saves a history read.
+    Empty for a `DELETE` of a missing key, and None in all other cases.
     """
     command_value: bytes | None = None
-    """The command's value if it has `keeps_result`. Used to detect a request id reused for a different write."""
+    """The value of a just-applied keyspace command with `keeps_result`, else None. Used to detect a request id reused
+    for a different write.
+    """
 
 
 class Applied(NamedTuple):

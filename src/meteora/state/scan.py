@@ -22,7 +22,7 @@ PAGE_BYTES: Final = 256 * 1024
 """Soft limit on the bytes of records per page."""
 
 PAGE_RECORDS: Final = 1_024
-"""Maximum records per page, which bounds the processing time when records are small."""
+"""Default maximum records per page, which bounds the processing time when records are small."""
 
 Pairs = list[tuple[bytes, bytes]]
 Derive = Callable[[View], Generator[bytes, None, None]]
@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 class Everything(Iterator[tuple[bytes, bytes]]):
-    """A consistent scan of all state records, except those staged by an unfinished long command."""
+    """A consistent scan of the state records, except those staged by an unfinished long-running command."""
 
     def __init__(self, database: Rocks, lower: bytes = b"", upper: bytes = END) -> None:
         """Scan the records with lower <= key < upper."""

@@ -57,8 +57,8 @@ def build_state(
 ) -> State:
     """Build a durable database in `target` from the directory `snapshot`, then remove the snapshot. Blocks.
 
-    Raises `SnapshotDamaged` for an invalid snapshot, `Abandoned`, `DiskFull` or `DiskFailure`. On failure, `target` is
-    removed, and the snapshot keeps only the tables that were not yet ingested.
+    Raises `SnapshotDamaged` for an invalid snapshot, `ReleaseTooOld`, `Abandoned`, `DiskFull` or `DiskFailure`. If
+    loading the snapshot fails, `target` is removed, and the snapshot keeps only the tables that were not yet ingested.
     """
     remove(target)
     database = new_database(target)

@@ -1,13 +1,15 @@
-"""Revision timestamps. The leader proposes its clock readings, and applying them marks the latest revision.
+"""Revision timestamps. The leader proposes its clock readings, and applying them timestamps the latest revision.
 
-A mark has two times. The *running time* comes from monotonic clocks and advances only while there is a leader. History
-retention uses it, so a wrong wall clock cannot shorten or extend the history. The *Unix time* is for users.
+A timestamp (`Mark`) has two times. The *running time* is the cluster's uptime: it comes from monotonic clocks and
+advances only while there is a leader. History retention uses it, so a wrong wall clock cannot shorten or extend the
+history. The *Unix time* is for users.
 
-    "mclocks"          ->  running time, Unix time of the last command (ms, u64 each)
-    "muntimed"         ->  the last revision from before the timeline (u64), if there is one
+    "mclocks"          ->  running time, Unix time of the last clock reading (ms, u64 each)
+    "muntimed"         ->  the last revision from before timestamps were enabled (u64), if there is one
     "mtime" revision   ->  bytes of history ever recorded, running time, Unix time (u64 each)
 
-Marks before the compacted revision are dropped, and old marks are downsampled: a day needs at most 4,500, a year 9,000.
+Timestamps before the compacted revision are dropped, and old ones are downsampled to about 4,500 for a day of writes,
+or 9,000 for a year.
 """
 
 import struct
@@ -30,10 +32,10 @@ AGE_SHARE: Final = 512
 """Precision of downsampling: one pass delays a revision's timestamp by at most its age divided by this."""
 
 THINNING_MS: Final = 1_000_000
-"""Milliseconds of running time between downsampling passes. Each pass takes a few milliseconds."""
+"""Milliseconds of cluster uptime between downsampling passes. Each pass takes a few milliseconds."""
 
 MAX_MARKS: Final = 16_384
-"""Maximum marks left after downsampling. Only thousands of restarts or clock jumps produce this many."""
+"""Maximum timestamps left after downsampling. Only thousands of restarts or clock jumps produce this many."""
 
 _CLOCKS: Final = struct.Struct(">QQ")
 _MARK: Final = struct.Struct(">QQQQ")
@@ -44,7 +46,7 @@ Records = list[tuple[bytes, bytes | None]]
 
 
 class Clocks(NamedTuple):
-    """A reading of the leader's clocks."""
+    """A reading of the cluster's uptime and of the wall clock, normally taken by the leader."""
 
     running_ms: int = 0
     unix_ms: int = 0
@@ -55,7 +57,7 @@ class Clocks(NamedTuple):
 
 
 class Mark(NamedTuple):
-    """The time at which the leader first saw a revision as the latest."""
+    """A revision's timestamp: the first clock reading that was applied while the revision was the latest."""
 
     revision: int
     recorded_bytes: int
@@ -72,7 +74,7 @@ def decode_clocks(record: bytes) -> Clocks:
 
 
 def decode_mark(key: bytes, record: bytes) -> Mark:
-    """Return the mark in a record. Raises `Corruption`."""
+    """Decode a revision timestamp record. Raises `Corruption`."""
     if len(key) != len(MARKS) + _REVISION_BYTES or len(record) != _MARK.size - _REVISION_BYTES:
         raise Corruption(f"{record.hex()} is not a valid revision timestamp")
     return Mark(*_MARK.unpack(key[len(MARKS) :] + record))
@@ -83,7 +85,7 @@ def _key_of(mark: Mark) -> bytes:
 
 
 def first_from(marks: list[Mark], revision: int) -> int:
-    """Return the position of the first mark at or after a revision."""
+    """Return the position of the first timestamp at or after a revision, or `len(marks)` if there is none."""
     return bisect_left(marks, revision, key=attrgetter("revision"))
 
 
@@ -95,15 +97,15 @@ class Timeline:
     ) -> None:
         """Load the records under `CLOCKS_KEY`, `UNTIMED_KEY` and `MARKS`. Raises `Corruption`."""
         self.untimed = 0 if untimed is None else decode_revision(untimed)
-        """The last revision that was written before the timeline began."""
+        """The last revision that was written before timestamps were enabled, or 0."""
         self.clocks = Clocks() if clocks is None else decode_clocks(clocks)
         """The last clock reading."""
         self.marks = [decode_mark(key, record) for key, record in records]
-        """Marks in the order of their revisions."""
+        """The timestamps in revision order."""
         self._unix_times: list[int] | None = None
 
     def add(self, clocks: Clocks, revisions: Revisions, recorded_bytes: int) -> Records:
-        """Apply a clock reading, and mark the latest revision if it is new. Return the records to write."""
+        """Apply a clock reading, and timestamp the latest revision if it is new. Return the records to write."""
         before, marks = self.clocks, self.marks
         self.clocks = Clocks(max(clocks.running_ms, before.running_ms), clocks.unix_ms)
         self._unix_times = None
@@ -119,7 +121,10 @@ class Timeline:
         return records + [(_key_of(mark), None) for mark in dropped]
 
     def _thin(self) -> list[Mark]:
-        """Drop and return each mark that shares a time bucket with the next one. Buckets widen with age."""
+        """Downsample the timestamps, and return the dropped ones.
+
+        The last timestamp in each time bucket is kept, up to `MAX_MARKS` in total. Buckets widen with age.
+        """
         kept, dropped = [], []
         for (mark, time), (_, next_time) in pairwise(zip(self.marks, self.unix_times(), strict=True)):
             width_bits = max(((self.clocks.running_ms - mark.running_ms) // AGE_SHARE).bit_length() - 1, 0)

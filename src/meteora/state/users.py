@@ -33,7 +33,7 @@ ROOT: Final = "root"
 """The name of the superuser and of the role with all permissions."""
 
 MAX_NAME_CHARACTERS: Final = 128
-"""Maximum characters in a user or role name."""
+"""Maximum characters in the name of a new user or role, and in a login name."""
 
 SECRET_BYTES: Final = 32
 """Bytes of the secret that members use to authenticate each other."""
@@ -157,7 +157,9 @@ class Users:
         """Whether authentication is enabled."""
         self.revision = 0
         self.secret = b""
-        """The secret shared by members only. Empty until authentication is first enabled."""
+        """The secret that members use to authenticate each other. It is generated when authentication is enabled, and
+        may be empty while it is disabled.
+        """
         self.users: dict[str, User] = {}
         self.roles: dict[str, Role] = {}
         self.tokens: dict[bytes, Token] = {}

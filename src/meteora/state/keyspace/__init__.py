@@ -1,1 +1,1 @@
-"""The multi-version keyspace: writes increase the revision, and old revisions remain readable."""
+"""The multi-version keyspace: changes increase the revision, and old revisions are readable until compacted."""

@@ -1,11 +1,11 @@
-"""The write path of the keyspace: each command that changes a key creates a revision.
+"""The write path of the keyspace: a put, delete or transaction that changes a key creates one revision.
 
 Rules:
 
 - A key changes at most once per revision.
 - A command reads only the state that precedes it. Scans see the database but not the pending batch, so a range command
   needs its own write.
-- Memory use does not grow with the number of keys in a long command (see `meteora.state.keyspace.staging`).
+- A long-running command writes its history in chunks, to limit memory use (see `meteora.state.keyspace.staging`).
 - Results depend only on the sequence of commands. Caches only save reads.
 """
 
@@ -44,7 +44,7 @@ from meteora.state.keyspace.records import (
 from meteora.state.keyspace.transaction import Delete, Put, Read, Transaction, taken
 
 LONG_KEYS: Final = 1_000
-"""Maximum keys that a command reads or changes on the event loop (a few ms). A *long* command exceeds this."""
+"""Key count above which a command is long-running and is applied on a thread. This many keys take a few ms."""
 
 PAGE_KEYS: Final = 2_000
 """Attached keys looked up per page when a lease is revoked or expires."""
@@ -80,16 +80,19 @@ class Keyspace:
         self.is_bounded = True
         """Whether the feature level limits the work of a transaction."""
         self.replaced: list[bytes | None] = []
-        """For each operation of the last put or transaction: the version of the single key that it replaced."""
+        """For each operation of the last applied put or transaction: the previous version of its key. None for a read,
+        a range delete, or a key that did not exist.
+        """
         self._batch: Batch
         self._number = 0
         """Position of the next change within the current revision."""
         self._is_long = False
 
     def begin(self, batch: Batch, keys: Iterable[bytes], step: Callable[[], None] | None = None) -> None:
-        """Direct subsequent changes to `batch`. `keys` must include every single key that they read or change.
+        """Direct subsequent changes to `batch`, and load the versions of `keys`.
 
-        Pass `step` for a long command. It is called periodically.
+        Each single key that the commands read or change must be in `keys` or already in `versions.recent`. Pass `step`
+        for a long-running command. It is called periodically.
         """
         self._batch = batch
         self._is_long = step is not None
@@ -149,10 +152,7 @@ class Keyspace:
         return _new(Effect, (self.revision, tuple(compares.branches), self._number, tuple(changes_before)))
 
     def copy(self, copied: CopiedKeys) -> None:
-        """Import keys and the revision from another store, without history.
-
-        Existing keys were copied earlier and are skipped.
-        """
+        """Import keys and the revision from another store, without history. Keys that already exist are skipped."""
         self.revision = self.compacted_revision = copied.revision
         for key, value, mod_revision, create_revision, version, lease in copied.pairs:
             if self.versions.recent[key] is not None:
@@ -187,7 +187,7 @@ class Keyspace:
     def end_lease(self, lease: int) -> Effect | None:
         """Remove a lease and delete its keys in one revision. Return None if the lease does not exist.
 
-        Like a range command, this needs its own write.
+        This scans the database, so no earlier command in the batch may have changed the lease's keys.
         """
         if not self.leases.end(lease):
             return None

@@ -4,9 +4,9 @@ The changes of the compacted revision itself are kept, because a watch may start
 compaction is *full*: it also removes the versions that these changes replaced, so the space of the last delete can be
 freed.
 
-Earlier change records are removed immediately with a range deletion. A sweep removes the rest: deletion markers,
-replaced large values, and the old versions in the changes of the compacted revision. It processes one page per applied
-entry, so all replicas hold the same records at the same index.
+Earlier change records are removed immediately with a range deletion. An incremental sweep removes the rest: deletion
+markers, replaced large values, and the old versions in the changes of the compacted revision. It processes one page per
+applied command entry, so all replicas hold the same records at the same index.
 """
 
 from itertools import islice
@@ -32,16 +32,16 @@ from meteora.state.keyspace.records import (
 )
 
 PAGE_RECORDS: Final = 500
-"""Records that a sweep examines per entry: about 0.5 ms."""
+"""Maximum records that the compaction sweep examines per log entry: about 0.5 ms."""
 
 PAGE_CHANGE_RECORDS: Final = 8
-"""Change records that a sweep rewrites per entry: up to 3 ms."""
+"""Maximum change records that the compaction sweep rewrites per log entry: up to 3 ms."""
 
 _REVISION_BYTES: Final = 8
 
 
 class Sweep(NamedTuple):
-    """The progress of a sweep."""
+    """The progress of the incremental cleanup that follows a history compaction."""
 
     compacted_revision: int
     """The sweep removes data that only revisions before this one need."""
@@ -68,7 +68,7 @@ def remove_changes(records: Records, batch: Batch, compacted_revision: int) -> N
 
 
 def _first_kept(records: Records, compacted_revision: int) -> bytes:
-    """Return the key of the last change record that starts at or before the revision's first change."""
+    """Return the key of the last change record that starts at or before the revision, or `CHANGES` if none does."""
     return next(records.scan(CHANGES, changes_key(compacted_revision, 1), backwards=True), (CHANGES, b""))[0]
 
 
@@ -118,7 +118,10 @@ def _remove_page(records: Records, batch: Batch, first_key: bytes, kept_revision
 
 
 def _strip_page(records: Records, batch: Batch, first_key: bytes, compacted_revision: int) -> bytes | None:
-    """Rewrite the changes of the compacted revision without old versions and earlier changes. Return the next key."""
+    """Remove old versions and earlier changes from a page of the compacted revision's change records.
+
+    Return the next key, or None at the end.
+    """
     # A compaction in the same batch may have removed the records before this one.
     first_key = max(first_key, _first_kept(records, compacted_revision))
     page = list(islice(records.scan(first_key, changes_key(compacted_revision + 1, 0)), PAGE_CHANGE_RECORDS))

@@ -16,7 +16,9 @@ limited.
 """
 
 MAX_VALUES_BYTES: Final = 64 << 20
-"""Maximum bytes of large values that a transaction compares or keeps: enough to do both with the largest value."""
+"""Maximum bytes of large values that a transaction reads for compares and `keeps_value` puts. The largest possible
+value fits twice.
+"""
 
 
 class Compares:
@@ -68,7 +70,10 @@ class Compares:
         return not self.is_exceeded and _holds(compare, key, record, self._versions)
 
     def _last_deletion(self, key: bytes, given: int) -> int:
-        """Return a revision that compares with `given` like max(key's last deletion, compacted revision)."""
+        """Return the revision to compare with `given` for a key that does not exist.
+
+        The comparison has the same result as with max(revision of the key's last deletion, compacted revision).
+        """
         self._versions.step()
         first, found = max(given, self._compacted_revision + 1), self._compacted_revision
         if first <= self._revision:

@@ -95,7 +95,10 @@ class Counts:
 
 
 def _rest(view: View, first_key: bytes, wanted: RangeAt, past: int, count: int) -> int:
-    """Derive a range's count from the count at an earlier start key. The cost grows with the smaller part."""
+    """Return a range's key count, given the `count` from the earlier start key `first_key`.
+
+    The cost is proportional to the number of skipped keys or remaining keys, whichever is smaller.
+    """
 
     def keys_in(key: bytes, end: bytes, limit: int) -> int:
         return sum([len(page) for page in pages_of(view, key, end, past, frozenset(), limit=limit)])

@@ -13,7 +13,7 @@ class Covered:
         """Alternating lower and upper bounds, in ascending order."""
 
     def add(self, key: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
-        """Add a range, and return the lower and upper bounds of its new parts, ascending."""
+        """Add a range, and return the bounds of its previously uncovered subranges in ascending order."""
         lower, upper = latest_range(key, end) if end else (latest_key(key), latest_key(key) + b"\x00")
         if lower >= upper:
             return []

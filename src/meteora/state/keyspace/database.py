@@ -5,7 +5,7 @@ from typing import Protocol
 
 
 class Batch(Protocol):
-    """A set of database changes that is written atomically."""
+    """A collector of database changes, such as a write batch."""
 
     @property
     def put(self) -> Callable[[bytes, bytes], None]:

@@ -11,7 +11,7 @@ from meteora.state.keyspace.transaction import Reach, Transaction, taken
 from meteora.state.keyspace.views import QueryView
 
 RANGE_STEPS: Final = 200
-"""Steps charged for each compared range, because its scan may skip any number of tombstones."""
+"""Work units charged for each scan, because a scan may skip any number of tombstones."""
 
 
 class _ViewRecords:

@@ -18,7 +18,7 @@ class Refusal(IntEnum):
     LEASE_EXISTS = 5
     """A grant uses the id of an existing lease."""
     OTHER_TERM = 6
-    """A leader's lease decision was appended in a different term than it was made in."""
+    """A lease expiry or TTL checkpoint was appended in a different term than the leader created it in."""
     NO_KEY_NOR_LEASE = 7
     """Both `NO_KEY` and `NO_LEASE`, for the same put."""
     OTHER_REVISION = 8
@@ -28,7 +28,7 @@ class Refusal(IntEnum):
 
 
 class Effect(NamedTuple):
-    """The result of a transaction, or of a lease revocation or expiry."""
+    """The result of a transaction, or of removing a lease with its keys."""
 
     revision: int
     """The new revision, or the current revision if nothing changed."""

@@ -33,15 +33,19 @@ PAGE_CHANGES: Final = 10_000
 """Changes scanned per history page: about 10 ms. A page always ends at a revision boundary."""
 
 PAGE_BYTES: Final = 4 << 20
-"""Soft limit on the bytes of encoded events per page. It exceeds the volume of writes that a node accepts while it
-reads and sends the page.
+"""Soft limit on the bytes of encoded events per page. It is meant to exceed the volume of writes that arrive while a
+page is read and sent, so that a lagging watcher catches up.
 """
 
 REVISION_BYTES: Final = 16 << 20
-"""Bytes of encoded events in a page beyond which only the first selection gets the current revision."""
+"""Page size in bytes after which only one watch selection gets more events of the current revision. Other selections
+that match more of its events get the whole revision in a later page.
+"""
 
 MAX_REVISION_BYTES: Final = 256 << 20
-"""Maximum event bytes per selection in a page. If one revision exceeds it, its watches are cancelled as compacted."""
+"""Size limit in bytes for the events of one watch selection in a page. If one revision exceeds it, the watches that
+need that revision are cancelled as compacted.
+"""
 
 JOINED_EVENTS: Final = 1_000
 JOINED_BYTES: Final = 256 << 10
@@ -49,13 +53,13 @@ JOINED_BYTES: Final = 256 << 10
 
 REST_CHANGES: Final = 1_000
 REST_BYTES: Final = 2 << 20
-"""Maximum changes, and bytes of their events, that are read on the event loop: a few milliseconds."""
+"""Limits on the history that is read on the event loop, in changes and in bytes: a few milliseconds of work."""
 
 QUIET_KEYS: Final = 64
 """Number of keys or deletion markers at which a range is too large for `skip_quiet`."""
 
 STEP_CHANGES: Final = 64
-"""Changes scanned per step when no selection matches their keys."""
+"""Changes scanned between periodic `step` calls. Each match also calls `step`."""
 
 # Twice as fast as the class constructor (see `meteora.state.command`).
 _new = tuple.__new__
@@ -83,7 +87,7 @@ class Selection(NamedTuple):
     has_puts: bool = True
     has_deletes: bool = True
     has_previous: bool = False
-    """Whether each event has the previous version."""
+    """Whether events include the previous key-value pair (etcd's `prev_kv`)."""
 
     def meets(self, first_key: bytes, last_key: bytes) -> bool:
         """Return whether the range may overlap the keys from `first_key` to `last_key`, inclusive."""
@@ -102,12 +106,12 @@ class Page(NamedTuple):
     """A page of history, encoded for a set of selections."""
 
     revisions: Revisions
-    """The revisions of the state that the page was read from."""
+    """The latest and the compacted revision when the page was read."""
     next_revisions: Mapping[Selection, int]
     """The first revision after the page, for each selection."""
     encoded: Mapping[Selection, Sequence[EncodedEvents]]
     too_long: Selection | None = None
-    """The selection whose next revision would take it past `MAX_REVISION_BYTES`, if any."""
+    """The selection whose events would exceed `MAX_REVISION_BYTES` with the next revision, if any."""
 
 
 def wants(selection: Selection, change: Change) -> bool:
@@ -264,7 +268,10 @@ def _page(
 
 
 def _offer(view: View, change: Change, reader: "_Reader", active: "list[_Reader]", *, is_full: bool) -> int:
-    """Add a change's event to a reader and return its size. `active` lists this revision's readers."""
+    """Add a change's event to a reader and return its size, or 0 if it is skipped.
+
+    `active` lists the readers that have events in this revision.
+    """
     revision = _revision_of(change)
     if not reader.wants(change, revision):
         return 0
@@ -284,7 +291,7 @@ class _Reader:
     def __init__(self, selection: Selection, start: int) -> None:
         self.encoded: list[EncodedEvents] = []
         self.left_at = 0
-        """The first revision omitted from the page, or 0 if none."""
+        """The revision at which this selection was cut off because the page was full, or 0."""
         self.selection = selection
         self.size_bytes = 0
         self._start = start

@@ -12,7 +12,7 @@ from meteora.state.keyspace.records import MAX_CHANGES_BYTES, Change, changes_ke
 
 
 class Span(NamedTuple):
-    """The first revision and the key range of a long command's changes."""
+    """A summary of a long-running command's changes: the first revision, and the lowest and highest key."""
 
     first_revision: int
     first_key: bytes
@@ -32,11 +32,11 @@ class History:
         self._parts_bytes = 0
         self._parts_begin = (0, 0)
         self.recorded: list[list[bytes]] = []
-        """The parts of each record since the last `take_changes`, except those of a long command."""
+        """The changes since the last `take_changes`, as one flat list per record. Long-running commands add nothing."""
         self._span: Span | None = None
 
     def begin(self, batch: Batch, *, is_long: bool) -> None:
-        """Direct subsequent records to `batch`. The changes of a long command are not kept in memory."""
+        """Direct subsequent records to `batch`. With `is_long`, the changes are not kept in memory."""
         self._batch = batch
         self._is_long = is_long
 
@@ -68,7 +68,7 @@ class History:
         return Span(first_revision, min(first_key, *keys), max(last_key, *keys))
 
     def take_changes(self) -> Iterator[Change] | Span:
-        """Return the changes since the last call in order, or only their `Span` after a long command."""
+        """Return the changes since the last call in order, or only their `Span` after a long-running command."""
         if self._span is not None:
             span, self._span = self._span, None
             return span

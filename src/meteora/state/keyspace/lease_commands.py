@@ -54,7 +54,7 @@ def decode_revocation(value: bytes) -> int:
 
 
 class Granted(NamedTuple):
-    """A lease in a leader's decision. Its id may have been reused by the time the command is applied."""
+    """A lease to expire or checkpoint. Its id may have been reused by the time the command is applied."""
 
     lease: int
     granted_at: int
@@ -75,7 +75,7 @@ class Decision(NamedTuple):
 
 
 def decode_decision(value: bytes) -> Decision:
-    """Decode a leader's decision. Raises `Corruption`."""
+    """Decode a lease expiry or TTL checkpoint. Raises `Corruption`."""
     body = value[_TERM.size :]
     if len(value) < _TERM.size or len(body) % _GRANTED.size:
         raise Corruption(f"{value[:50].hex()} is not a valid lease expiry or TTL checkpoint")

@@ -32,7 +32,7 @@ class Leases:
         self._batch: Batch
         self._prefixes: dict[int, bytes] = {}
         self._shortened: set[int] = set()
-        """Leases whose stored prefix may not be their only key."""
+        """Leases whose entry in `_prefixes` may be just a prefix, rather than the lease's only key."""
         for key, lease in attached:
             self._count(key, lease)
 

@@ -19,7 +19,7 @@ def values_of(records: Records, keys: Sequence[bytes]) -> list[bytes | None]:
         found = records.get_many(list(large.values())) if large else []
         if None not in found:
             break
-        # A key changed and its history was compacted between the two reads.
+        # A key may have changed, and its history been compacted, between the two reads.
         before, missing = missing, {each for each, value in zip(large.values(), found, strict=True) if value is None}
         if before & missing:
             raise Corruption("the large value of a key's latest version is missing")

@@ -41,7 +41,7 @@ class Listed(NamedTuple):
     key: bytes
     revision: int
     pair: KeyValue | None
-    """The key after the change; None if it was deleted."""
+    """The key-value pair after the change, or None for a deletion."""
 
 
 class Listing(NamedTuple):
@@ -49,7 +49,7 @@ class Listing(NamedTuple):
 
     changes: list[Listed]
     next: Position | None
-    """The next page has the changes before this position; None if there are none."""
+    """The position before which the next page starts, or None if the listing is complete."""
 
 
 def ensure_readable(revision: int, revisions: Revisions) -> None:

@@ -35,25 +35,28 @@ PART_BYTES: Final = 1 << 20
 """Soft limit on the bytes of pairs in one stream message."""
 
 LONG_KEYS: Final = 4_000
-"""Estimated number of keys above which a full range read can't finish within `BRIEF_STEPS`."""
+"""Estimated key count above which a full range read is charged its cost in advance, because it is expected to exceed
+`BRIEF_STEPS`.
+"""
 
 JOINED_PAIRS: Final = 1_000
 """Number of cached pairs joined at a time."""
 
 MAX_CACHED_BYTES: Final = 1 << 20
-"""Maximum bytes of a range that is cached or served from the cache. A thread builds larger responses one at a time,
-because building them all at once would fill memory faster than clients read.
+"""Maximum bytes that one range read adds to the cache. It also limits responses from cached pairs if the range has over
+`BRIEF_PAIRS` keys. A thread builds larger responses one at a time, because building them all at once would fill memory
+faster than clients read.
 """
 
 
 class Answer:
-    """A possibly large response without its header. Concatenated, its pieces form one protobuf message."""
+    """A possibly large response without its header. `parts` and `rest` concatenate to one protobuf message."""
 
     __slots__ = ("parts", "rest", "revision")
 
     def __init__(self, parts: list[bytes], rest: bytes, revision: int) -> None:
         self.parts = parts
-        """The repeated field."""
+        """The encoded repeated field, in chunks."""
         self.rest = rest
         """The other fields."""
         self.revision = revision
@@ -90,7 +93,7 @@ def range_answer(
         if pairs is not None:
             return _selected(query, pairs, budget, revisions.latest)
     if estimate > LONG_KEYS and not query.count_only and (_is_sorted(query) or not query.limit):
-        # Charge the steps first, so that a brief read aborts before it does the work.
+        # Charge the cost first, so that a read with a work limit aborts before it does the work.
         view.take_steps(estimate)
     reading = _reading(query, view, revisions)
     answer = _answer(query, reading, view, budget, revisions)
@@ -161,7 +164,7 @@ def _reading(query: Query, view: QueryView, revisions: Revisions) -> Reading:
 
 
 def _count_next_page(query: Query, reading: Reading, view: QueryView, revisions: Revisions) -> None:
-    """Cache the count for the page that follows a finished read."""
+    """Cache the number of keys that remain after this page, for the client's next request."""
     if reading.has_more and reading.next_key is not None:
         counted = RangeAt(query.end, query.revision or revisions.latest, reading.next_key)
         view.counts.add(revisions, counted, reading.count - query.limit)
@@ -173,7 +176,7 @@ def _is_present(query: Query) -> bool:
 
 
 def _is_sorted(query: Query) -> bool:
-    """Return whether a query must read its whole range, regardless of its limit."""
+    """Return whether a query has filters, or any order other than ascending by key."""
     return query.order is not Order.KEY or query.is_descending or query.has_filters
 
 
@@ -182,7 +185,10 @@ def _small_keys(query: Query) -> int:
 
 
 def cache_if_small(query: Query, view: QueryView, revisions: Revisions) -> list[bytes] | None:
-    """Cache a small range that the query alone would not cache. Return its current pairs, or None if not cached."""
+    """Load a small range for the cache, even though the query needs only part of it or another order or revision.
+
+    Return the range's current pairs, or None if the range or the query does not qualify.
+    """
     if view.runs is None or not query.end or 0 < query.revision <= revisions.latest - RECENT_CHANGES:
         return None
     is_partial = query.limit or query.keys_only or query.count_only or query.is_descending or not _is_present(query)
@@ -223,7 +229,7 @@ def _selected(query: Query, pairs: list[bytes], budget: Budget, latest: int) -> 
 
 
 def _read(query: Query, reading: Reading, view: QueryView, budget: Budget) -> Iterator[bytes]:
-    """Yield the encoded results in chunks, and cache the range if the query is a plain one."""
+    """Yield the encoded results in chunks, and collect the range for the cache if it qualifies."""
     is_cached = _is_present(query) and not (query.keys_only or query.is_descending or query.count_only)
     runs = view.runs if is_cached else None
     keys: list[bytes] = []
@@ -255,7 +261,7 @@ def _encoded(view: QueryView, page: list[Found], keys_only: bool) -> Iterator[li
         yield [encode_pair(key, record, b"") for key, record in page]
         return
     sizes = [apart_bytes_in(record) for _, record in page]
-    # Charge the steps first, so that a brief read aborts before it does the work.
+    # Charge the cost first, so that a read with a work limit aborts before it does the work.
     view.take_steps(sum(sizes) // BYTES_PER_STEP)
     first = size_bytes = 0
     for end, apart_bytes in enumerate(sizes, start=1):

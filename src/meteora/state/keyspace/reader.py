@@ -1,16 +1,16 @@
 """The reader, which serves each keyspace read by the cheapest path possible.
 
 A read is either a single-key lookup or a query, which is a function of a view and its revisions. The reader may run a
-query several times, so a query must have no side effects. The paths are:
+query several times, so a query must be safe to repeat. The paths are:
 
 1. On the event loop, from the caches. `CachedView` aborts the attempt on a cache miss.
-2. On the shared read thread, for at most `BRIEF_STEPS` (a *brief* read). Ranges read here are cached, and the queued
-   queries then retry the caches.
-3. On the long-read thread, throttled. Brief reads never wait for this thread. Identical range reads that were already
-   queued share the response.
+2. On the shared read thread, with a work limit of `BRIEF_STEPS`. Ranges read here may be cached, and the queued queries
+   then retry the caches.
+3. On the long-read thread, throttled. The other paths never wait for this thread. Identical range reads that were
+   already queued may share the response.
 
-Single-key lookups use only the first two paths, and the thread batches them into one RocksDB call. Both threads
-schedule clients fairly.
+Single-key lookups use only the first two paths, and the thread looks them up in batches. Both threads schedule clients
+fairly.
 """
 
 import sys
@@ -33,13 +33,15 @@ from meteora.storage.rocks import Rocks
 from meteora.storage.throttle import Abandoned
 
 CACHED_READS_PER_ITERATION: Final = 4_096
-"""Maximum reads served from the caches per event loop iteration. The rest go to a thread."""
+"""Maximum reads that one `Reader.answer` call serves from the caches. The rest go to a thread."""
 
 CACHED_READ_SLICE_SECONDS = 0.005
 """Seconds after which the remaining reads wait for the next event loop iteration."""
 
 BRIEF_STEPS: Final = 2_000
-"""Maximum `DiskView` steps per batch of queries on the shared thread: a few milliseconds and about 1.5 MB."""
+"""Work limit for a batch of queries on the shared thread, in `DiskView` steps (about one per record): a few
+milliseconds and about 1.5 MB.
+"""
 
 SHARING_READS: Final = 256
 """Maximum long reads at the head of the queue that can share one response."""
@@ -174,7 +176,7 @@ class Reader:
     # 1. The caches
 
     def _answer_from_caches(self, read: PendingRead) -> bool:
-        """Try to serve a read from the caches. A `RequestError` counts as a miss, and recurs on the thread."""
+        """Try to serve a read from the caches. A `RequestError` counts as a miss, so a thread repeats the read."""
         if self.revisions is None:
             return False
         try:
@@ -191,7 +193,7 @@ class Reader:
         return query(self._cached, self.revisions)
 
     def read_now(self, query: KeyspaceQuery[T]) -> T | None:
-        """Return the result of a query that is brief, succeeds, and needs only the caches; else None."""
+        """Return a query's result if it succeeds using only cached keys and small cached ranges, else None."""
         try:
             return self.read_cached(query, is_brief=True)
         except (NotCached, RequestError):
@@ -271,7 +273,7 @@ class Reader:
         self._spare_bytes = spare_bytes
 
     def has_progressed(self) -> bool:
-        """Return whether a long read has taken a step since the last call."""
+        """Return whether a read on the long-read thread has made progress since the last call."""
         has_progressed, self._has_progressed = self._has_progressed, False
         return has_progressed
 
@@ -286,11 +288,11 @@ def _are_equal(one: object, other: object) -> bool:
 
 
 class _TooLong(Exception):
-    """A query exceeded the step budget of the shared thread."""
+    """A batch of queries exceeded the work limit of the shared thread."""
 
 
 class _Steps:
-    """The remaining step budget for brief queries."""
+    """The remaining work budget of a batch of queries on the shared thread."""
 
     def __init__(self) -> None:
         self._left = BRIEF_STEPS
@@ -308,7 +310,7 @@ def _run(
     take_steps: Callable[[int], None],
     runs: list[Run] | None,
 ) -> list[Any]:
-    """Return each query's result or error, stopping at the first one that exceeds the step budget. Blocks."""
+    """Return each query's result or error, stopping before the one that exceeds the work limit. Blocks."""
     outcomes: list[Any] = []
     try:
         with viewed(rocks) as (records, revisions):

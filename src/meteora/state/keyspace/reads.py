@@ -53,13 +53,15 @@ PAGE_KEYS: Final = 256
 """Keys or deletion markers read per page. Reading a page holds the GIL."""
 
 UNDONE_CHANGES: Final = 1_000
-"""Changes that a range read undoes up front. A few often follow a transaction before its response is built."""
+"""Soft limit on the later changes that a historical range read undoes up front. A few changes often occur between a
+transaction and the building of its response.
+"""
 
 UNDONE_REVISIONS: Final = 200
 """Age in revisions at which a read no longer starts by undoing changes."""
 
 MAX_UNDONE_BYTES: Final = 16 << 20
-"""Memory limit in bytes for the versions that a read recovers by undoing changes."""
+"""Soft memory limit in bytes for the versions that a read recovers by undoing changes."""
 
 KEPT_RECORDS: Final = 64
 """Change records that a historical read caches for subsequent keys."""
@@ -197,7 +199,8 @@ class Reading:
                 rank = (
                     record[at : at + NUMBER_BYTES] if at else key if order is Order.KEY else value_of(view, key, record)
                 )
-                # After a `_cut`, the first `limit` keys are sorted. Skip a key that sorts after all of them.
+                # Once `_cut` has dropped keys, the first `limit` keys are sorted. Skip a key that sorts after all of
+                # them.
                 if self.has_more and (rank <= kept[limit - 1][0] if is_descending else rank >= kept[limit - 1][0]):
                     continue
                 kept.append((rank, key, record))
@@ -208,7 +211,7 @@ class Reading:
         return [(key, record) for _, key, record in kept]
 
     def _cut_to_fit(self, kept: list[_Ranked], size_bytes: int) -> int:
-        """Drop the keys beyond the limit, and return the bytes that are left. Raises `TooCostly`."""
+        """Drop the keys beyond the limit, and return the size in bytes of the rest. Raises `TooCostly`."""
         for rank, key, record in self._cut(kept):
             size_bytes -= KEY_BYTES + len(rank) + len(key) + len(record)
         # If less than half of the budget is free, the next `_cut` would come too soon.
@@ -313,7 +316,10 @@ class _Past:
         self._deletions = None if is_undone else _Deletions(view, key, end)
 
     def page(self, first: bytes, present: list[Found], following: bytes | None) -> tuple[list[Found], bytes | None]:
-        """Return some or all past keys from `first` up to `following`, and the key to continue from."""
+        """Convert a page of current keys, from `first` up to `following`, to the past revision.
+
+        Return the page, which may end before `following`, and the key to continue from.
+        """
         if self._deletions is not None:
             deleted = self._deletions.take(following, self._earliest, self._undoing)
             if deleted is not None:
@@ -468,7 +474,7 @@ class Replacements:
     def __init__(self, view: View) -> None:
         self._view = view
         self._last: dict[int, tuple[bytes, dict[bytes, bytes]]] = {}
-        """Per revision, the key of the last matching record and, from the second lookup on, its old versions by key."""
+        """Per revision, the key of the last matching change record, and its old versions by key if they are cached."""
 
     def find(self, key: bytes, revision: int, number: int | None = None) -> bytes:
         """Return the version of a key that `revision` replaced. `number` is the change's position, if known."""

@@ -280,7 +280,7 @@ class Change(NamedTuple):
     new: bytes
     """The new version, or a deletion."""
     old: bytes
-    """The version that it replaced; empty if there was none."""
+    """The version that the change replaced. Empty if there was none, or if a compaction removed it."""
 
 
 def latest_key(key: bytes) -> bytes:

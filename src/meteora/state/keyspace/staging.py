@@ -1,8 +1,8 @@
-"""Staged writes for a long command, which keep its final write small.
+"""Staged writes for a long-running command, which keep its final write small.
 
 A range command may change any number of keys, and must do so atomically. A thread therefore first writes the command's
-history: change records, deletion markers and large values. The final write removes the latest versions, by range where
-possible, and publishes the new revision.
+history: change records, deletion markers and large values. The final write updates or removes the latest versions,
+using range deletions where possible, and publishes the new revision.
 
 Rules:
 
@@ -35,7 +35,7 @@ from meteora.storage.rocks import Rocks, WriteBatch
 
 
 class StagedBatch:
-    """The batch of a long command. It writes history immediately, in chunks, and adds the rest to `last`."""
+    """The batch of a long-running command. It writes history early, in chunks, and adds the rest to `last`."""
 
     def __init__(self, last: Batch, new_batch: Callable[[], WriteBatch], write: Callable[[WriteBatch], None]) -> None:
         self._last = last
@@ -79,7 +79,7 @@ class StagedBatch:
 
 
 def remove_staged(database: Rocks, new_batch: Callable[[], WriteBatch], revision: int) -> None:
-    """Remove history beyond the latest `revision`, left by a crash during a long command."""
+    """Remove history beyond the latest `revision`, left by an interrupted long-running command."""
     for first in (garbage_key(revision + 1, b""), large_key(revision + 1, b"")):
         end = _end_of(first)
         if next(database.scan(first, end), None) is not None:

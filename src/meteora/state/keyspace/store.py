@@ -1,11 +1,11 @@
 """The keyspace store for feature level 2 and later, which applies commands and does incremental maintenance.
 
-Each applied entry also does one page of pending maintenance: converting legacy keys or sweeping compacted history.
-Maintenance is therefore identical on all replicas and atomic with the entry. An idle leader appends empty entries until
-it is done.
+Each applied command entry also does one page of pending maintenance: converting legacy keys or removing compacted
+history. Maintenance is therefore identical on all replicas and atomic with the entry. An idle leader appends empty
+entries until it is done.
 
-Rule: an entry gets its own write while maintenance is pending, or if its command is in `ALONE`. Both scan the database,
-which does not include the pending batch.
+Rule: an entry gets its own write while maintenance is pending, or if its command is in `ALONE`. Both may scan the
+database, which does not include the pending batch.
 """
 
 from collections.abc import Callable, Iterable, Iterator
@@ -68,10 +68,12 @@ ALONE: Final = frozenset(
         CommandKind.EXPIRE_LEASES,
     }
 )
-"""Command kinds that need their own entry."""
+"""Command kinds that must be the only command in their log entry."""
 
 LONG_VALUES_BYTES: Final = 1 << 20
-"""Maximum bytes of stored values read, and of encoded size, for a range transaction applied on the event loop."""
+"""Bytes above which a range transaction is applied on a thread. The limit applies to its encoded size, and to the large
+values of the keys in `Reach.read_values`.
+"""
 
 
 _new: Final = tuple.__new__
@@ -83,7 +85,7 @@ class Revisions(NamedTuple):
 
     latest: int
     compacted: int
-    """The oldest revision that can be read."""
+    """The oldest revision that can be read, or 0 if nothing has been compacted."""
 
 
 class HistorySize(NamedTuple):
@@ -153,7 +155,7 @@ class KeyspaceStore:
 
     @property
     def revisions(self) -> Revisions:
-        """The latest and the oldest revision that can be read."""
+        """The latest revision and the compacted revision."""
         return _new(Revisions, (self.keyspace.revision, self.keyspace.compacted_revision))
 
     @property
@@ -169,7 +171,7 @@ class KeyspaceStore:
 
     @property
     def has_work(self) -> bool:
-        """Whether a conversion or a sweep is pending."""
+        """Whether legacy key conversion or cleanup after a compaction is pending."""
         return self._unconverted is not None or self._sweep is not None
 
     def is_long(self, command: Command) -> bool:
@@ -240,7 +242,7 @@ class KeyspaceStore:
         return keys
 
     def apply(self, command: Command, entry: Entry) -> Result:
-        """Apply one command of `entry`. Return its effect, a `Refusal`, or None."""
+        """Apply one command of `entry`. Return an `Effect`, a `Grant`, a `Refusal`, or None."""
         keyspace = self.keyspace
         if command.kind is CommandKind.TRANSACTION or command.kind is CommandKind.RANGE_TRANSACTION:
             return keyspace.transact(transaction_in(command))

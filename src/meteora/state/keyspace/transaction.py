@@ -21,7 +21,7 @@ FROM_KEY: Final = b"\x00"
 """The range end that selects all keys from `key` on."""
 
 MAX_DEPTH: Final = 128
-"""Maximum nesting depth of transactions. Each level uses one operation of its parent."""
+"""Maximum nesting depth of transactions."""
 
 
 class Target(IntEnum):
@@ -33,7 +33,7 @@ class Target(IntEnum):
     VALUE = 3
     LEASE = 4
     COUNT = 5
-    """The number of keys in the range, which always has an end."""
+    """The number of keys in the range. The compare must have a range end."""
     LAST_CHANGE = 6
     """The revision that last put or deleted one key. For an absent key it is at least the compacted revision."""
 
@@ -86,7 +86,7 @@ class Read(NamedTuple):
 
 
 class Transaction(NamedTuple):
-    """The operations of one transaction."""
+    """A transaction: compares, a success branch and a failure branch."""
 
     compares: tuple[Compare, ...]
     success: "tuple[Operation, ...]"
@@ -248,7 +248,8 @@ def _changes_of(operations: "Iterable[Operation]") -> tuple[set[bytes], list[Del
 def _ensure_disjoint(puts: dict[bytes, int], deletes: list[tuple[Delete, int]]) -> None:
     """Raise `_ChangedTwiceError` if a delete covers a key that an operation at another position puts."""
     keys = sorted(puts)
-    # Adjacent keys of one operation form a run, so a range's endpoints show whether it spans several operations.
+    # Number the groups of adjacent keys that one operation puts. A range whose first and last keys are in different
+    # groups spans several operations.
     runs = list(accumulate([puts[one] != puts[other] for one, other in pairwise(keys)], initial=0))
     for (key, end, _), position in deletes:
         first = bisect_left(keys, key)

@@ -1,10 +1,10 @@
-"""Undo plans, which restore keys to an earlier state. The functions block, so run them on a thread.
+"""Undo plans, which restore keys to an earlier state. Planning blocks, so run it on a thread.
 
 An undo is one transaction. Its compares verify that none of its keys was put or deleted since the plan was made.
 
 Rules:
 
-- A plan depends only on the state at two revisions, so every node derives the same transaction, even on a retry.
+- A plan depends only on the history between two revisions, so every node derives the same transaction, even on a retry.
 - A plan skips keys that have a lease at either revision, because the owner may be gone or may use the key as a lock.
 - Planning fails at the first key that exceeds a limit or that the caller has no permission for.
 """
@@ -87,7 +87,9 @@ May = Callable[[Access, bytes], bool]
 """A predicate for whether the caller has a permission on a key."""
 
 _Versions = tuple[bytes, bytes, bytes]
-"""A key, its earlier version, and its version when the plan is made. Each is empty if there is no such key."""
+"""A key, its version at the target revision, and its version at planning time. A version is empty if the key did not
+exist at that revision.
+"""
 
 
 def plan(undo: Undo, planned_at: int, may: May, view: View, revisions: Revisions) -> list[Step]:
@@ -161,7 +163,7 @@ def _value_bytes(record: bytes) -> int:
 
 
 def _has_changed(view: View, key: bytes, mod_revision: int, after: int, until: int) -> bool:
-    """Return whether a key, which has `mod_revision` at `until`, was put or deleted after a revision."""
+    """Return whether a key changed after revision `after`, up to `until`. `mod_revision` is as of `until`."""
     if mod_revision:
         return mod_revision > after
     return any(view.scan(deleted_key(key, after + 1), deleted_key(key, until + 1)))

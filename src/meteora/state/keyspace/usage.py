@@ -27,7 +27,7 @@ PAGE_BYTES: Final = 256 << 10
 
 
 class Usage:
-    """One usage count. Each row holds a key count, data bytes and history bytes."""
+    """An incremental usage scan of one prefix. Each row holds a key count, data bytes and history bytes."""
 
     def __init__(self, prefix: bytes, grouping: Grouping) -> None:
         self.end = prefix_range(prefix)[1]
@@ -43,7 +43,7 @@ class Usage:
     def count_page(self, view: View, revisions: Revisions, step: Callable[[], None]) -> bool:
         """Count the next page of records, and return whether any remain. Blocks, so run it on a thread.
 
-        The history is counted first. Keys follow in order, so their rows are complete before any row is evicted.
+        The history is counted first. Keys follow in order, so a row is usually complete before it can be evicted.
         """
         lower, upper = self._history or (CHANGES, changes_key(revisions.latest + 1, 0))
         left_bytes = PAGE_BYTES

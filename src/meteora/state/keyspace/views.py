@@ -12,7 +12,7 @@ from meteora.state.keyspace.reads import View, undo
 from meteora.state.keyspace.records import LATEST, inline_value, is_inline
 
 SMALL_KEYS: Final = 256
-"""Maximum keys of a small range, which is cached whole even if a request needs only part of it."""
+"""Maximum keys of a range that may be cached whole even if a request needs only part of it."""
 
 SORTED_KEYS: Final = 1_000
 """The `SMALL_KEYS` limit for a request that sorts or filters, and therefore reads all keys anyway. The event loop may
@@ -20,23 +20,23 @@ sort this many.
 """
 
 BRIEF_PAIRS: Final = 32
-"""Maximum keys per range in a brief query on the caches."""
+"""Maximum keys per cached range for a query that must return immediately (`Reader.read_now`)."""
 
 MAX_CACHED_RANGES: Final = 4
 """Maximum ranges or pages that one query reads from the cache. A query that needs more runs on a thread."""
 
 COUNT_STEPS: Final = 100
-"""Steps charged for each `step` callback from `View.count`."""
+"""Work units (`DiskView` steps) charged for each progress callback from `View.count`."""
 
 RECORDS_PER_STEP: Final = 2
-"""Records per step when they are read in bulk as a page."""
+"""Records per work unit (`DiskView` step) when they are read in bulk as a page."""
 
 BYTES_PER_STEP: Final = 768
-"""Bytes that can be read and encoded in the time of one step."""
+"""Bytes read per work unit (`DiskView` step)."""
 
 
 class NotCached(Exception):
-    """A read needs a record that is not in memory."""
+    """A read can't be served from the caches: a record is missing, or the read is too large for the event loop."""
 
 
 class CachedView:
@@ -54,7 +54,7 @@ class CachedView:
         self.begin(is_brief=False)
 
     def begin(self, *, is_brief: bool) -> None:
-        """Begin a query. For a brief one, a range of more than `BRIEF_PAIRS` keys counts as not cached."""
+        """Begin a query. With `is_brief`, a range of more than `BRIEF_PAIRS` keys counts as not cached."""
         self._is_brief = is_brief
         self._ranges_left = MAX_CACHED_RANGES
 
@@ -160,7 +160,7 @@ class RecentView:
 class DiskView:
     """A database view that reports its work in steps: about one per record, and more for large records.
 
-    The steps let long reads pause and put a limit on brief reads.
+    The reader uses the steps to throttle long reads, and to limit the work on the shared read thread.
     """
 
     def __init__(
@@ -186,7 +186,7 @@ class DiskView:
         return value
 
     def get_fixed(self, keys: list[bytes]) -> list[bytes | None]:
-        """See `View.get_fixed`. The caller has already charged steps for the value sizes."""
+        """See `View.get_fixed`. This charges one step per key, regardless of the value sizes."""
         self.take_steps(len(keys))
         return self._view.get_fixed(keys)
 

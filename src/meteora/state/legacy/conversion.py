@@ -1,8 +1,8 @@
 """Incremental conversion of the keys written below feature level 2.
 
 Below level 2, a value is stored under `k` plus its key, without a header. When the level is raised, all existing keys
-count as created at revision 1. Rewriting them all at once would be slow, so each applied entry converts one page in key
-order. The state has both formats until the last page is done.
+count as created at revision 1. Rewriting them all at once would be slow, so each applied command entry converts one
+page in key order. The state has both formats until the last page is done.
 
 During the conversion, `Unconverted` sits between the keyspace and the database. It presents legacy records as versions
 at revision 1, and removes a key's legacy record whenever the key is written.

@@ -2,14 +2,15 @@
 
 Without this cache, a range read takes 4 times the CPU.
 
-A run holds all keys between its lower and upper bounds, in order. A reader thread loads it for a request, and later
-changes keep it up to date. Runs do not overlap. Bounds and keys are record keys, so they start with `LATEST`.
+A cached range (`Run`) holds all keys between its lower and upper bounds, in order. A reader thread loads it for a
+request, and later changes keep it up to date. Cached ranges do not overlap. Bounds and keys are record keys, which have
+the prefix `LATEST`.
 
 Invariants:
 
-- Pending changes are applied before a run is read.
+- Pending changes are applied before the cache is read.
 - Changes made since a database read started are replayed on its result, because the read may have missed them.
-- A put of a large value drops the run that covers its key, because changes do not include large values.
+- A put of a large value evicts the cached range that covers its key, because changes do not include large values.
 """
 
 from bisect import bisect_left, bisect_right
@@ -20,7 +21,7 @@ from meteora.state.keyspace.pairs import encode_pair
 from meteora.state.keyspace.records import LATEST, inline_value, is_deletion, is_inline
 
 MAX_BYTES: Final = 32 << 20
-"""Maximum total bytes of all runs."""
+"""Maximum estimated memory use of all cached ranges, in bytes."""
 
 PAIR_BYTES: Final = 200
 """Memory overhead in bytes per cached pair."""
@@ -28,20 +29,22 @@ PAIR_BYTES: Final = 200
 MAX_RANGES: Final = 16_384
 
 MAX_BOUNDS_BYTES: Final = 1_024
-"""Maximum combined bytes of a run's two bounds. Longer bounds are not worth the memory."""
+"""Maximum combined bytes of the two bounds of a range that is added. Longer bounds are not worth the memory."""
 
 JOINED_KEYS: Final = 1_000
-"""Maximum total keys of two adjacent runs that are joined. A run that grows to twice this size is split."""
+"""Maximum total keys for merging two adjacent cached ranges. A range that grows to twice this size is split."""
 
 MAX_PARTS: Final = 3_000
-"""Maximum pending change parts (three per change): 1 to 2 ms of work. Beyond this, all runs are dropped."""
+"""Maximum length of the pending change list, which has three items per change: 1 to 2 ms of work. The cache is cleared
+if the list grows longer.
+"""
 
 MAX_KEYS: Final = 10_000
 """Approximate limit on the keys in one cache read. A thread reads larger ranges."""
 
 
 class Run:
-    """All keys from `lower` up to, not including, `upper`."""
+    """A cached range: all keys with lower <= record key < upper."""
 
     __slots__ = ("keys", "lower", "pairs", "records", "upper")
 
@@ -54,7 +57,7 @@ class Run:
         """The pairs, encoded by `encode_pair`."""
 
     def size_bytes(self) -> int:
-        """Estimate the run's memory use."""
+        """Estimate the memory use of this cached range."""
         return sum([_size_bytes(key, pair) for key, pair in zip(self.keys, self.pairs, strict=True)])
 
 
@@ -64,12 +67,12 @@ def _size_bytes(key: bytes, pair: bytes) -> int:
 
 
 class RangeCache:
-    """The runs of one keyspace."""
+    """The cached key ranges of one keyspace."""
 
     def __init__(self) -> None:
         self._lowers: list[bytes] = []
         self._runs: list[Run] = []
-        """The runs in key order. `_lowers` holds their lower bounds."""
+        """The cached ranges in key order. `_lowers` holds their lower bounds."""
         self._size_bytes = 0
         self._next_evicted = 0
         self._changes: list[bytes] = []
@@ -77,12 +80,12 @@ class RangeCache:
         self._readings = 0
         """Number of database reads in progress."""
         self._latest: list[bytes] = []
-        """The last `MAX_PARTS` change parts, recorded only while database reads are in progress."""
+        """The latest changes made during database reads, in the format of `_changes`. At most `MAX_PARTS` items."""
         self._latest_begin = 0
-        """Position of the start of `_latest` in the sequence of all recorded parts."""
+        """Logical offset of the first item in `_latest`. A read whose token is lower has missed changes."""
 
     def note(self, changes: Sequence[Sequence[bytes]]) -> None:
-        """Queue the changes of a write, given as flat lists of parts."""
+        """Queue the changes of a write, given as flat lists of (key, new version, old version) triples."""
         if self._runs:
             for parts in changes:
                 self._changes += parts
@@ -115,7 +118,7 @@ class RangeCache:
         return self._latest_begin + len(self._latest)
 
     def end(self, reading: int, found: Sequence[Run]) -> None:
-        """Finish a database read and cache its runs, unless changes made since `begin` were dropped."""
+        """Finish a database read and cache its ranges, unless the changes since `begin` can't be replayed."""
         self._readings -= 1
         if found and reading >= self._latest_begin:
             self._catch_up()
@@ -126,7 +129,7 @@ class RangeCache:
             self._drop_latest(len(self._latest))
 
     def read(self, lower: bytes, upper: bytes) -> list[bytes] | None:
-        """Return the pairs with lower <= record key < upper; None if not all are in memory."""
+        """Return the pairs with lower <= record key < upper, or None if the range is too large or not fully cached."""
         if self._changes:
             self._catch_up()
         position = bisect_right(self._lowers, lower) - 1
@@ -149,7 +152,10 @@ class RangeCache:
         return None
 
     def records(self, lower: bytes, upper: bytes, count: int, max_count: int) -> list[tuple[bytes, bytes]] | None:
-        """Return the first `count` records of a range; None if it has over `max_count`, or is not within one run."""
+        """Return the first `count` records of a range.
+
+        Return None if the range has more than `max_count` records, or if no single cached range covers it.
+        """
         if self._changes:
             self._catch_up()
         position = bisect_right(self._lowers, lower) - 1
@@ -167,7 +173,7 @@ class RangeCache:
         self._change(changes)
 
     def _change(self, parts: list[bytes]) -> None:
-        """Apply changes in order to the runs that cover their keys. Then evict runs that exceed the limits."""
+        """Apply changes in order to the cached ranges. Then evict ranges until the cache is within its limits."""
         for part in range(0, len(parts), 3):
             key, new = LATEST + parts[part], parts[part + 1]
             position = bisect_right(self._lowers, key) - 1
@@ -198,7 +204,7 @@ class RangeCache:
             self._evict()
 
     def _split(self, at: bytes) -> None:
-        """Split the run that covers the record key `at`, so that a run starts there."""
+        """Split the cached range that covers the record key `at`, so that a range starts there."""
         position = bisect_right(self._lowers, at) - 1
         if position < 0:
             return
@@ -230,7 +236,7 @@ class RangeCache:
         self._join(position - 1)
 
     def _join(self, position: int) -> None:
-        """Join the run at `position` with the next one if they are adjacent and small enough."""
+        """Merge the cached range at `position` with the next one if they are adjacent and small enough."""
         if not 0 <= position < len(self._runs) - 1:
             return
         run, following = self._runs[position], self._runs[position + 1]
@@ -242,7 +248,7 @@ class RangeCache:
             del self._lowers[position + 1], self._runs[position + 1]
 
     def _evict(self) -> None:
-        """Evict one run, round-robin in key order."""
+        """Evict one cached range, round-robin in key order."""
         position = self._next_evicted % len(self._runs)
         self._remove(position, position + 1)
         self._next_evicted = position

@@ -27,7 +27,7 @@ class RecentChanges:
         """The records, each a flat list of (key, new version, old version) triples."""
 
     def note(self, changes: Sequence[Sequence[bytes]]) -> None:
-        """Add the changes of a write, given as flat lists of parts."""
+        """Add the changes of a write, given as flat lists of (key, new version, old version) triples."""
         self._records.extend(changes)
 
     def forget(self) -> None:
@@ -35,7 +35,7 @@ class RecentChanges:
         self._records.clear()
 
     def since(self, revision: int) -> list[Change] | None:
-        """Return the changes from `revision` on, in order, or None if there are too many or some are not cached."""
+        """Return the changes from `revision` on, in order, or None if there are too many or some may be missing."""
         if self._records and (oldest := self._records[0]) and revision_of(oldest[1]) >= revision:
             return None
         found: list[Change] = []

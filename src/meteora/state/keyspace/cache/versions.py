@@ -2,7 +2,7 @@
 
 The current batch is not in the database yet, so `LatestVersions` holds its writes. It also caches versions from earlier
 batches, because each put needs the version that it replaces. The cache has two generations. The younger one holds all
-keys that the current batch names, and replaces the older one when it is full.
+single keys that the current batch uses. When it is full, it replaces the older one.
 
 Scans see only the database, so a command that scans needs its own batch.
 
@@ -35,7 +35,7 @@ class LatestVersions:
         self.recent: dict[bytes, bytes | None] = {}
         """The younger generation: versions by key, None for a key that does not exist."""
         self.recent_bytes = 0
-        """Bytes of `recent`. Code that replaces a version there adds the difference."""
+        """Total bytes of the keys and versions in `recent`."""
         self._older: dict[bytes, bytes | None] = {}
         self.unwritten_values: dict[bytes, bytes] = {}
         """Large values written by this batch, by record key."""
@@ -73,7 +73,10 @@ class LatestVersions:
         return self.recent[key] if key in self.recent else self._older[key]
 
     def replace(self, key: bytes, record: bytes | None) -> None:
-        """Cache a key's new version. A long command only updates `recent` keys, and must end with `forget`."""
+        """Cache a key's new version, or None for a deletion.
+
+        A long-running command only updates keys that are already in `recent`, so `forget` must be called after it.
+        """
         if key in self.recent:
             self.recent_bytes += len(record or b"") - len(self.recent[key] or b"")
             self.recent[key] = record
