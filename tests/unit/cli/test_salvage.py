@@ -256,7 +256,7 @@ def test_log_in_the_earlier_format_is_reported_as_unread(run: Run, root: Path) -
     with closing(DataDirectory.open(root, 1)) as directory:
         downgrade_log(directory)
     status, _, err = run("etcd-snapshot", "--salvage", "-d", str(root), "-")
-    assert (status, "was not applied" in err, "adds nothing" in err) == (0, True, False)
+    assert (status, "was not applied" in err, "no usable later entries" in err) == (0, True, False)
 
 
 def test_copy_without_a_lock_is_read(run: Run, root: Path) -> None:

@@ -293,7 +293,7 @@ def test_lost_end_of_a_segment_is_told_although_later_ones_are_whole(root: Path)
         (lambda batch: batch.put(session_key(9), b"?"), "is not a session record that this release can read"),
         (lambda batch: batch.put(MEMBERSHIP_KEY, b"?"), "kv: the membership record can't be read"),
         (lambda batch: batch.put(APPLIED_KEY, b"?"), "3f is not an applied index"),
-        (lambda batch: batch.put(b"x", b""), "kv: key b'x': no release writes this key"),
+        (lambda batch: batch.put(b"x", b""), "kv: key b'x': unknown record key"),
         (
             lambda batch: batch.put(APPLIED_KEY, encode_position(8, 2)),
             "kv: entry 8 was applied, but the log ends at 7",
