@@ -118,7 +118,7 @@ class Admission:
 
         if await make_change(self._node, admission, call):
             address = request.address.raft_address
-            _log.info("a node joined" if is_new else "a member moved", node=node_id, address=address)
+            _log.info("a node joined" if is_new else "updated a member record", node=node_id, address=address)
         return node_id
 
     def _id_for(self, newcomer: Member) -> int:

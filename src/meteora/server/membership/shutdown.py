@@ -51,7 +51,8 @@ async def _leave(node: Node, cluster: Cluster) -> None:
         )
     elif not node.removed.done():
         _log.warning(
-            "could not leave: this node stays a member; to remove it, run `meteora leave` against another member",
+            "could not leave: this node may still be a member; to remove it, run `meteora leave` against another "
+            "member",
             cause=cause,
         )
 
