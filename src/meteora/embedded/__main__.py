@@ -1,4 +1,4 @@
-"""The child process, which runs `meteora start` with the recorded settings until no process holds a claim.
+"""The child process, which runs `meteora start` with the recorded settings while the node is in use.
 
 python -m meteora.embedded DATA_DIRECTORY GATE_DESCRIPTOR
 """
@@ -107,7 +107,7 @@ class Child:
         self._monitor.start()
 
     def _stop_when_unused(self) -> None:
-        """Poll until the node has no users, and stop it. Kill this process if the stop takes too long."""
+        """Stop the node once it is unused or a stop is requested. Kill this process if that takes too long."""
         while not self._is_unused:
             time.sleep(CHECK_SECONDS)
             # A full disk, or a lack of descriptors, must not end the checks.
@@ -128,7 +128,8 @@ class Child:
             return
         # Don't block on the `gate` lock: its holder may be waiting for this node to stop.
         with directory.gate(timeout_seconds=0):
-            # Receive port requests first, so that a user that left before a request is not counted.
+            # Accept port requests before testing the lock, so that a process that has already released it cannot cause
+            # a rejection.
             is_asked = self._port_requests.receive()
             if directory.has_users():
                 self._used_at = time.monotonic()

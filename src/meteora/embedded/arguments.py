@@ -1,4 +1,4 @@
-"""Conversion of keyword arguments to `meteora start` settings. The node itself validates their values."""
+"""Conversion of keyword arguments to `meteora start` settings. The node itself does most validation."""
 
 import os
 from collections.abc import Container, Iterable, Mapping

@@ -1,4 +1,4 @@
-"""One process's claim on the node of a data directory. The node runs while any process holds a claim."""
+"""One process's shared lock (claim) on the node of a data directory, which keeps that node running."""
 
 import os
 import shutil
@@ -59,7 +59,7 @@ class Claim:
         self._identity: tuple[int, int, int] | None = None
 
     def take(self) -> Record:
-        """Acquire the claim, start the node if needed, and return its record. Call `release` even after an error."""
+        """Acquire the lock, start the node if needed, and return its record. Call `release` even after an error."""
         directory = self.directory
         with self._translated_errors():
             directory.make()
@@ -87,7 +87,10 @@ class Claim:
                 return directory.read()
 
     def restart(self) -> bool:
-        """Restart the node if it has exited, and return whether it had. Raise its exit error instead, if any."""
+        """Restart the node if it has exited, and return whether this call restarted it.
+
+        If the node exited with an error, raise that error instead.
+        """
         directory = self.directory
         with self._translated_errors():
             self._check_directory()
@@ -108,7 +111,7 @@ class Claim:
             self.directory.read().check()
 
     def release(self) -> None:
-        """Release the claim. If it was the last one and the node does not linger, wait for the node to exit."""
+        """Release the lock. If no holder remains and `linger_seconds` is 0, stop the node and wait for it."""
         had_claim = self._lock is not None
         self.close_descriptors()
         is_last = not had_claim
@@ -125,7 +128,7 @@ class Claim:
             shutil.rmtree(self.directory.data_directory, ignore_errors=True)
 
     def close_descriptors(self) -> None:
-        """Close this process's descriptors for the claim, without checking or stopping the node."""
+        """Close this process's lock and port descriptors, without checking or stopping the node."""
         lock, self._lock = self._lock, None
         # A forked child may have closed the descriptor, and reused its number.
         if lock is not None and _identity_of(lock) == self._identity:

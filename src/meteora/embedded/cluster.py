@@ -148,7 +148,10 @@ class Cluster:
         return self._clients.new_async(self.endpoints, options)
 
     def leader(self) -> Member:
-        """Wait for an available leader and return it. Raises `TimeoutError`, immediately if there is no quorum."""
+        """Wait for an available leader and return it.
+
+        Raises `TimeoutError`, immediately if no more than half of the nodes are available.
+        """
         available = [member for member in self.members if member.is_available]
         if len(available) <= len(self.members) // 2:
             raise TimeoutError(f"no leader is possible: {len(available)} of {len(self.members)} nodes are available")

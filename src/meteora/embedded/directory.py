@@ -43,7 +43,7 @@ class Record:
     peer_routes: dict[str, str] = field(default_factory=dict)
     linger_seconds: float = 0.0
     is_temporary: bool = False
-    """Whether the node deletes the data directory when its last user is gone."""
+    """Whether the node deletes the data directory when it stops because no process uses it."""
 
     pid: int = 0
     """The node's process id, or 0 until it has started."""
@@ -107,12 +107,12 @@ class Directory:
         return self._held("running", fcntl.LOCK_EX)
 
     def has_users(self) -> bool:
-        """Return whether any process holds a claim. The caller must hold the `gate` lock."""
+        """Return whether any process holds the `users` lock. The caller must hold the `gate` lock."""
         with self._opened("users") as users:
             return not _try_lock(users, fcntl.LOCK_EX)
 
     def is_running(self) -> bool:
-        """Return whether the node's process exists."""
+        """Return whether a node process holds the `running` lock."""
         with self._opened("running") as running:
             return not _try_lock(running, fcntl.LOCK_SH)
 

@@ -1,4 +1,4 @@
-"""`meteora.Node`, and its supervisor thread, which holds the claim on the node and restarts it."""
+"""`meteora.Node`, and its supervisor thread, which keeps the node running and restarts it."""
 
 import asyncio
 import importlib
@@ -118,12 +118,18 @@ class Node:
         return self._clients.new(self.endpoint, options)
 
     def async_client(self, **options: Any) -> "AsyncClient":
-        """Return a new `AsyncClient` with these options. `async with` closes it. Raises the errors of `check`."""
+        """Return a new `AsyncClient` with these options. Raises the errors of `check`.
+
+        Leaving the node's `async with` block closes the client.
+        """
         self.check()
         return self._clients.new_async(self.endpoint, options)
 
     def check(self) -> None:
-        """Raise the `MeteoraError` that the node exited with, such as `JoinRefused`. Such a node is not restarted."""
+        """Raise the `MeteoraError` that the node exited with, if any, such as `JoinRefused`.
+
+        Such a node is not restarted automatically. Raises `RuntimeError` after `close`.
+        """
         self._startup().result()
         if self._closing.is_set():
             raise RuntimeError("this Node is closed: create a new one")
@@ -165,7 +171,7 @@ class Node:
                 if failure is not None:
                     self._started.set_exception(failure)
         if self._claim.child is not None and self._claim.child.is_running:
-            self._claim.child.process.wait()  # Reap a node that outlives this claim, to avoid a zombie.
+            self._claim.child.process.wait()  # Reap a child process that outlives this `Node`, to avoid a zombie.
 
     def _supervise(self) -> None:
         failures = OnceLog(_log)

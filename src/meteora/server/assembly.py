@@ -49,7 +49,9 @@ from meteora.transport.interface import Identity, Inbox
 from meteora.transport.outgoing import GrpcTransport
 
 ADMISSION_SECONDS = 1.0
-"""Seconds after which a node that waits for its peers counts as started. A rejection usually arrives sooner."""
+"""Seconds after which `on_started` is called even if the node is still waiting for its peers. A rejected join usually
+fails sooner.
+"""
 
 GRACE_SECONDS = 1.0
 """Seconds that in-flight requests have to finish at shutdown before they are aborted."""
@@ -308,7 +310,11 @@ class Server:
             raise
 
     def _ensure_unmoved(self) -> None:
-        """Raise any pending `DirectoryMoved`, because another error could make the node set a volume aside."""
+        """Raise `DirectoryMoved` if the data directory was moved.
+
+        This error takes precedence, because a restart after another error could set aside the data that is now at the
+        path.
+        """
         if self._moved is not None:
             raise self._moved from None
 

@@ -1,7 +1,7 @@
 """Facts that a running node records in its data directory for its next start.
 
 - The cluster's feature level, so that an older release does not misread the data.
-- Failures that must block a restart: a diverged state, a stale copy, or a claim by another cluster.
+- Failures that must block a restart: a diverged state, a stale copy, or another cluster listing this node as a member.
 - The peers' promises: the terms and indexes that they have acknowledged.
 - The node's removal from the cluster, with the addresses of the members that can readmit it.
 """
@@ -19,7 +19,7 @@ from meteora.storage.promises_file import read_promises, write_promises
 from meteora.transport.interface import Promises
 
 NOTE_PROMISES_SECONDS: Final = 1.0
-"""Seconds between writes of the peers' promises, if they have changed."""
+"""Seconds between writes of the peers' acknowledged terms and indexes, if they have changed."""
 
 _log = get_logger("server")
 
@@ -44,13 +44,13 @@ class PromiseStore:
         self.noted = {instance_id: Promises(*numbers) for instance_id, numbers in stored.items()}
 
     async def keep_current(self, node: Node) -> None:
-        """Persist the promises periodically, until cancelled. Raises `OSError`."""
+        """Persist the peers' acknowledgements periodically, until cancelled. Raises `OSError`."""
         while True:
             await asyncio.sleep(NOTE_PROMISES_SECONDS)
             await self._note(node)
 
     async def persist_at_shutdown(self, node: Node) -> None:
-        """Persist the promises at shutdown. Log a warning if the write fails."""
+        """Persist the peers' acknowledgements at shutdown. Log a warning if the write fails."""
         try:
             await self._note(node)
         except OSError as error:

@@ -1,7 +1,7 @@
 """A monitor that stops the node if its data directory is moved or replaced.
 
-The node's files are safe, because it accesses them through an open directory descriptor. But a restart would not find
-the acknowledged data, and a second process could start on the same path.
+On a host with /proc, the node's files are safe, because it accesses them through an open directory descriptor. But a
+restart would not find the acknowledged data, and a second process could start on the same path.
 """
 
 import asyncio

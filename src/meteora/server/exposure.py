@@ -14,7 +14,7 @@ _log = get_logger("server")
 
 
 async def warn_of_open_ports(config: NodeConfig, node: Node) -> None:
-    """Warn about each port that other hosts can use without a certificate or a login."""
+    """Warn about Raft and client ports that other hosts can use without a certificate or a login."""
     if at := _open(config.peer_listeners, has_ca=config.peer_trusted_ca_file is not None):
         _log.warning(
             "anyone who can reach the Raft port can act as a member: set --peer-trusted-ca-file, firewall the port, "

@@ -15,10 +15,10 @@ from meteora.node import Node
 
 CHECK_SECONDS: Final = 0.1
 LEVEL_CHECKS: Final = 20
-"""Maximum checks for this release's feature level, which an older member can keep the cluster from reaching."""
+"""Maximum number of polls for the cluster to reach this release's feature level. An older member can prevent that."""
 
 _DEFAULT: Final = Url(Address("127.0.0.1", DEFAULT_KV_PORT))
-"""The endpoint that commands use without `-a`."""
+"""The default endpoint of the CLI."""
 
 _LOOPBACK: Final = {"0.0.0.0": "127.0.0.1", "::": "::1"}
 
@@ -54,7 +54,7 @@ def greeting(config: NodeConfig, node_id: int, ports: Mapping[Address, int], *, 
 
 
 def _local(listeners: Sequence[Url], ports: Mapping[Address, int]) -> Url | None:
-    """Return the URL of the first TCP listener for a client on this host."""
+    """Return the URL of the first TCP listener for a client on this host, or None if there is none."""
     for address, is_tls in listeners:
         if not address.is_unix:
             return Url(Address(_LOOPBACK.get(address.host, address.host), ports[address]), is_tls)

@@ -21,7 +21,7 @@ _T = TypeVar("_T")
 
 
 async def cancel_on_leader_change(node: Node, call: Awaitable[_T]) -> _T:
-    """Return the result of a call to the leader. Cancel it and raise `NotApplied` if the leader changes."""
+    """Await a call to the leader. Cancel it and raise `NotApplied` if the leader or term changes."""
     asked_of = node.leader_id, node.term
     asking = asyncio.ensure_future(call)
     try:
@@ -52,7 +52,7 @@ class LeaderConnection:
         return cast("peer_pb2.LeasesReply", await self._call("Leases", address, request, timeout_seconds))
 
     async def users_turn(self, address: str, request: peer_pb2.UsersTurnReq, timeout_seconds: float) -> None:
-        """Acquire or release the lock for user and role changes. Raises `ChangeRefused` if the leader is too old."""
+        """Acquire or release the lock for auth changes. Raises `ChangeRefused` if the leader lacks this RPC."""
         await self._call("UsersTurn", address, request, timeout_seconds)
 
     async def _call(self, method: str, address: str, request: object, timeout_seconds: float) -> Any:

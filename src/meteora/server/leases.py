@@ -1,11 +1,12 @@
 """Batching of lease renewals and TTL queries from any node to the leader.
 
-One batch is in flight at a time, and clients share it fairly. A request with an undecided or lost response is retried
-until its deadline, which is safe because renewing twice is harmless. A lease that is about to expire therefore does not
-delay the others. A leader change triggers a retry, so an unresponsive leader cannot hold a batch until its timeout.
+One batch is in flight at a time, and clients share it fairly. If the response is lost, or the leader cannot yet
+determine whether a lease has expired, the request is retried until its deadline. This is safe because renewing twice is
+harmless. A lease that is about to expire therefore does not delay the others. A leader change triggers a retry without
+waiting for the old leader's response.
 
-Each batch costs a quorum round, so routine renewals that arrive shortly after a batch wait for the next one. A request
-never joins a batch in flight, because its round must start after it arrived.
+Each batch can cost a quorum round trip, so periodic renewals that arrive shortly after a batch may wait for the next
+one. A request never joins a batch in flight, because leadership must be confirmed after the request arrived.
 """
 
 import asyncio
@@ -20,13 +21,13 @@ from meteora.pb import peer_pb2
 from meteora.server.leader_connection import cancel_on_leader_change
 
 MAX_WAITING: Final = 200_000
-"""Limit on pending requests: twice the number of leases that a cluster is expected to have."""
+"""Soft limit on queued requests: twice the number of leases that a cluster is expected to have."""
 
 MAX_IN_MESSAGE: Final = 2_000
 """Number of leases at which a batch is full: a few milliseconds of work for the leader."""
 
 GATHER_SECONDS: Final = 0.05
-"""Seconds after sending a batch during which routine renewals wait for the next one."""
+"""Seconds after sending a batch during which periodic renewals may be delayed for batching."""
 
 MAX_GATHERED: Final = 32
 """Maximum number of delayed renewals. One more sends the batch immediately."""
@@ -35,7 +36,7 @@ PAUSE_SECONDS: Final = 0.02
 """Seconds before a request is retried."""
 
 ATTEMPT_SECONDS: Final = 2.0
-"""Seconds to wait for the leader's response. After that, the leader may have changed."""
+"""Timeout in seconds of one request to the leader."""
 
 USERS_CHANGED: Final = -3
 """Sentinel TTL: the lease was not renewed, because the caller may have lost a permission."""
@@ -90,7 +91,7 @@ class LeaseRequests:
     def renew_unchecked(
         self, lease: int, deadline: float, client: Client, is_routine: bool = False
     ) -> asyncio.Future[int]:
-        """Renew a lease for a caller authorized by possibly stale local users. The result may be `USERS_CHANGED`."""
+        """Renew a lease only if the auth revision is unchanged. Otherwise the result is `USERS_CHANGED`."""
         request = _Waiting((lease,), True, deadline, self._loop.create_future(), client)
         request.users_revision = self._node.users.revision
         return self._add(request, is_routine)

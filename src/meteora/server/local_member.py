@@ -43,7 +43,7 @@ READ_BYTES: Final = 128 << 20
 
 
 class LocalMember:
-    """One run of a member. Its attributes exist once `open` has returned."""
+    """One run of a member. `open` sets `identity`, `node`, `gate` and `cluster`."""
 
     identity: Identity
     """The identity that the member presents to its peers."""
@@ -176,7 +176,7 @@ class LocalMember:
         return join_request(self.config, self.identity.instance_id, self._host.release)
 
     async def wait_until_it_may_serve(self) -> None:
-        """Wait for any in-place migration to finish and, in a single-member cluster, for the member record.
+        """Wait until any in-place migration has finished, and a sole member has recorded its client addresses.
 
         Raises `DataDirectoryError` if a configured peer of a sole member belongs to a second cluster.
         """
@@ -189,7 +189,7 @@ class LocalMember:
         await asyncio.wait((stopped, self.node.failed, self.node.removed), return_when=asyncio.FIRST_COMPLETED)
 
     async def prepare_shutdown(self) -> Removal | None:
-        """Leave the cluster or transfer leadership. Return the kind of removal, or None if still a member."""
+        """Leave the cluster or transfer leadership. Return the kind of removal, or None if none is known."""
         await leave_or_transfer(self.node, self.cluster, leaves=self.config.enable_auto_leaving)
         return note_removal(self.node, self._directory)
 

@@ -1,12 +1,12 @@
-"""The audit log: one JSON line for each completed write or administrative call.
+"""The audit log, which records writes and administrative calls as JSON lines.
 
 See docs/reference/audit-log.md for the fields.
 
 Rules:
 
 - Only the message fields in the allowlist `_SHOWN` are logged, so new fields are omitted by default.
-- Refused calls never displace applied ones, because anyone can send them. Their lines are truncated and rate-limited,
-  and use only spare queue and disk space. Omitted lines are counted.
+- Anyone can send calls that are refused, so these must not displace applied ones. Their lines are truncated and
+  rate-limited, and use only spare queue and disk space. Omitted lines are counted.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ from meteora.server.requests.etcd_errors import EtcdError
 from meteora.state.users import Users
 
 FLUSH_SECONDS: Final = 0.02
-"""Seconds to buffer lines before a write, because waking the writer thread costs more than many lines."""
+"""Maximum seconds to buffer lines. Waking the writer thread costs more than formatting many lines."""
 
 FLUSH_CHARACTERS: Final = 1 << 20
 

@@ -25,7 +25,7 @@ from meteora.state.result import WriteResult
 from meteora.tls import PeerCertificate
 
 LARGE_DELETE_KEYS: Final = 100
-"""Minimum number of deleted keys for a delete to be logged."""
+"""Number of deleted keys at or above which the server log reports a large delete."""
 
 SLOW_SECONDS: Final = 0.5
 """Minimum duration in seconds for a request to be logged as slow."""
@@ -66,19 +66,19 @@ class Record:
         """The user that the caller authenticated as, even if the request then invalidated its token."""
         self.is_audited = rpc.is_audited
         self.awaits_admission = False
-        """Whether the caller's admission check is pending. A request that ends in this state had no effect."""
+        """Whether an auth or leader check is pending. A request that ends in this state had no effect."""
         self.is_from_peer = False
         """Whether the request arrived on the Raft port."""
         self.is_forwarded = False
         """Whether another member forwarded the request. That member's record identifies the caller."""
         self.subject: object = None
-        """The keys: a `Transaction`, a `Query`, or one key with `verb`."""
+        """The source of the accessed keys: a `Transaction`, a `Query`, a single key (see `verb`), or None."""
         self.verb = "get"
         self.message: object = None
-        """The request message, or a tuple of it and the messages that are encoded in it."""
+        """The request message, if the service recorded it, or a tuple of it and its embedded messages."""
         self.response: object = None
         self.size_bytes = 0
-        """Bytes of the request and its response."""
+        """Bytes counted so far for the request and its response. Not every call counts them."""
         self.effect: Effect | None = None
         self.revision = 0
         """The revision that the request created, or 0 if it created none or this node does not know it."""
@@ -113,7 +113,7 @@ class Record:
             self.journal.pass_on(part)
 
     def identified_user(self) -> str:
-        """Return the user of a request that ended before its admission. Subclasses can override the empty default."""
+        """Return the user to record if `user` is empty. Subclasses can override the empty default."""
         return ""
 
     def end(self, error: BaseException | None, response_bytes: int) -> None:
@@ -134,7 +134,7 @@ class Record:
         self.error = self.parts = None
 
     def named(self) -> list[Named]:
-        """Return the keys of the executed operations, or of all branches if the outcome is not known."""
+        """Return the accessed keys. For a transaction without a recorded effect, include all branches."""
         subject = self.subject
         if isinstance(subject, bytes):
             return [Named(self.verb, subject)]

@@ -2,13 +2,13 @@
 
 - A new node joins as a learner, so that it cannot endanger the quorum, and is promoted once it has caught up. A read
   replica remains a learner.
-- A data directory joins under a node id once. It may repeat the request, because the response can be lost. Another
-  directory with that id is rejected, because it lacks the id's votes and acknowledgements. It may request to replace
-  the first one (see `replacement`).
-- If the leader is connected to a member, only that process can change the member's record by a join request.
-- A new node without an id gets the id that was announced (added by an operator) at its address, or else a free one.
-- A new node cannot join at another member's address, nor unannounced under the name of an inactive member.
-- An instance that is recorded as removed is not readmitted, even if it was removed before its first start.
+- A node id belongs to the instance (data directory) that joined with it. That instance may repeat the request, because
+  the response can be lost. Another instance with that id is rejected, because it lacks the member's votes and log. It
+  may request to replace the first one (see `replacement`).
+- While the leader is connected to a member, it rejects join requests for that member that carry a different run id.
+- A new node without an id gets the id of the member that an operator added at its address, or else a free one.
+- A new node cannot join at another member's address. It can use an inactive member's name only if an operator added it.
+- An instance that is recorded as removed is not readmitted under its old id, even if it never started.
 """
 
 from meteora.addresses import MAX_CLIENT_URLS, ensure_member_name, parse_client_url
@@ -110,8 +110,8 @@ class Admission:
             elif self._node.has_other_process(node_id, newcomer.instance_id, request.run_id):
                 raise NotApplied(f"another process is running as node {node_id}: stop one of the two")
             else:
-                # A member keeps its role but may change its address. An announced node becomes a voter only if both the
-                # announcement and its request specify that.
+                # A member keeps its role but may change its address. A node that an operator added is promoted only if
+                # it was added as a voter and does not join as a learner.
                 promote = known.promote and (newcomer.promote or not is_new)
                 member = known._replace(instance_id=newcomer.instance_id, promote=promote).restated(newcomer)
             return None if member == known else change_of(kind_of(self._node, node_id), node_id, member)
@@ -122,7 +122,7 @@ class Admission:
         return node_id
 
     def _id_for(self, newcomer: Member) -> int:
-        """Return the instance's existing id, else the id announced at its address, else a free id."""
+        """Return the instance's existing id, else the id that an operator added at its address, else a free id."""
         members = self._node.members
         joined = (*((node_id, each.instance_id) for node_id, each in members.by_id.items()), *members.removed)
         ids = [node_id for node_id, instance_id in joined if instance_id == newcomer.instance_id]
@@ -154,7 +154,7 @@ class Admission:
                 )
 
     def _ensure_needs_no_announcement(self, node_id: int, raft_address: str, *, is_requested: bool) -> None:
-        """Raise `ChangeRefused` if the node must be added first: at its own request, or to prove its identity."""
+        """Raise `ChangeRefused` if the join request or auth requires an operator to add the node first."""
         if is_requested:
             raise ChangeRefused(
                 f"no member was added at {raft_address}: add this node with etcdctl member add, using that address in "

@@ -2,7 +2,7 @@
 
 - A leader transfers leadership before its removal, and its successor removes it. The node that proposes a removal thus
   remains a member, and can replicate the commit to the others.
-- A retried or forwarded removal of this node names its data directory, because the id may have been reused.
+- A node that requests its own removal includes its instance id, because its node id may be reused before a retry.
 """
 
 import asyncio

@@ -44,7 +44,10 @@ class Cluster:
         self.transfer = LeadershipTransfer(node, forwarder).transfer
 
     def introduction(self, request: peer_pb2.MeetReq, instance_id: int) -> peer_pb2.MeetReply:
-        """Return this node's identity and, for a fellow member, the peer addresses and the caller's promises."""
+        """Return this node's identity.
+
+        A caller in this cluster also gets the peer addresses, and the term and indexes that it has acknowledged.
+        """
         reply = peer_pb2.MeetReply(cluster_id=self.cluster_id, instance_id=instance_id, node_id=self._node.node_id)
         reply.run_id = self._node.settings.run_id
         if request.is_swapping and self._origin is not None:
@@ -56,8 +59,9 @@ class Cluster:
             reply.promises.CopyFrom(encode_promises(self._node.promises.of(request.instance_id)))
             known = self._node.members.instance_ids
             knows_all = known.issuperset(request.witnesses)
-            # If the caller's state is from this cluster, its unconfirmed members were admitted before the caller. A
-            # node that is closed to clients may itself have a foreign state, so it gives no negative verdict.
+            # If the caller's state is from this cluster, the members in `witnesses` joined before the caller. A node
+            # that still rejects client requests may itself have another cluster's state, so it never reports a
+            # mismatch.
             if request.witnesses and (knows_all or (request.instance_id in known and self._node.opening.is_open)):
                 reply.knows_witnesses = knows_all
         return reply

@@ -1,8 +1,8 @@
 """Discovery of peers whose addresses have changed. All members may have moved while the cluster was down.
 
-A node prefers the address that a peer advertises when it opens its stream, then the address that this search found,
-then the one in the member record. It is therefore enough for one of two nodes to find the other. Once there is a
-leader, each moved member updates its record (`announce` in `joining`).
+An address that a peer advertises when it opens its stream, or that this search finds, overrides the member record. It
+is therefore enough for one of two nodes to find the other. Once there is a leader, each moved member updates its record
+(`announce` in `joining`).
 
 - A node searches while any peer is disconnected. It probes the configured addresses (-p, --initial-cluster), the
   recorded ones (members may have exchanged them), previously advertised ones, and those that other members use.
@@ -10,8 +10,8 @@ leader, each moved member updates its record (`announce` in `joining`).
   original, whose members have the same ids.
 - A sole member also probes its configured addresses, because it may have bootstrapped a cluster before it was
   configured to join one. It then logs how to join the other cluster.
-- A node probes once before it starts Raft, because the same member may be running elsewhere, or a peer may know that
-  its directory is a stale copy. Later responses can also reveal a stale copy.
+- A restarting node probes once before it starts Raft, because the same member may be running elsewhere, or a peer may
+  know that its directory is a stale copy. Later responses can also reveal a stale copy.
 - An address is accepted only if the response has the cluster id and the member's recorded instance id, if any.
 """
 

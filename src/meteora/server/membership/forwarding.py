@@ -27,7 +27,7 @@ POLL_SECONDS = 0.05
 
 
 class Forwarder:
-    """A client for the leader's membership RPCs. Each method raises the leader's error as a `RequestError`."""
+    """A client for the leader's membership RPCs. A failed RPC raises a `RequestError`."""
 
     def __init__(self, node: Node, dialler: Dialler, authorization: Callable[[], str]) -> None:
         self._node = node
@@ -35,7 +35,7 @@ class Forwarder:
         self._authorization = authorization
 
     async def wait_for_leader(self, deadline: float) -> float:
-        """Wait until a leader is known, and return the remaining seconds. Raises `NotApplied` at the deadline."""
+        """Wait for a leader, and return the timeout for a call to it. Raises `NotApplied` if none is found."""
         if not await self._node.leadership.wait_for_leader(deadline):
             raise NotApplied(f"{self._node.leadership.why_unanswered()}; nothing was changed")
         return max(deadline - asyncio.get_running_loop().time(), POLL_SECONDS)

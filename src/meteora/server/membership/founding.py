@@ -142,7 +142,7 @@ async def meet(
 
 
 async def ask_peers(dialler: Dialler, config: NodeConfig) -> dict[str, peer_pb2.MeetReply]:
-    """Probe each configured peer once, and return the responses. An empty node reports cluster id 0."""
+    """Probe each configured peer once, and return the responses. A non-member reports cluster id 0."""
     addresses, request = config.peers_to_ask, peer_pb2.MeetReq(initial_cluster=config.initial_cluster)
     replies = await asyncio.gather(*(_ask(dialler, address, request, lambda _: None) for address in addresses))
     answered = zip(addresses, replies, strict=True)
@@ -150,14 +150,14 @@ async def ask_peers(dialler: Dialler, config: NodeConfig) -> dict[str, peer_pb2.
 
 
 def bootstrap_of(config: NodeConfig) -> peer_pb2.Bootstrap | None:
-    """Return the token and address list that new nodes must match, or None if any node is accepted."""
+    """Return the token and address list that new nodes must match under `meteora etcd`, else None."""
     if not config.has_etcd_flags:
         return None
     return peer_pb2.Bootstrap(token=os.fsencode(config.cluster_token), initial_cluster=config.initial_cluster)
 
 
 def why_unexpected(config: NodeConfig, member: peer_pb2.MeetReply) -> str | None:
-    """Return why a member may belong to a different cluster, or None if this node may join unannounced."""
+    """Return why the member's bootstrap settings do not match this node, or None if there is no conflict."""
     own = bootstrap_of(config)
     if own is None or not member.HasField("bootstrap"):
         return None

@@ -97,9 +97,9 @@ async def join(dialler: Dialler, peers: Sequence[str], request: peer_pb2.JoinReq
 
 
 async def join_until_contacted(dialler: Dialler, node: Node, peers: Sequence[str], request: peer_pb2.JoinReq) -> bool:
-    """Repeat the join request until this admitted node knows the membership. Return False if refused.
+    """Repeat the join request until this node knows the membership. Return False if refused or without peers.
 
-    A node that is removed before any member connects to it would otherwise wait forever.
+    An admitted node that is removed before any member connects to it would otherwise wait forever.
     """
     troubles = {peer: JoinFailureLog(_log, peer) for peer in peers}
     for peer in itertools.cycle(peers):
@@ -138,7 +138,7 @@ async def _ask(dialler: Dialler, peer_raft_address: str, request: peer_pb2.JoinR
 
 
 def _binding_record(config: NodeConfig, node: Node, instance_id: int) -> Member | None:
-    """Return this node's record if its Raft address overrides the flags, which etcd reads only once.
+    """Return this node's member record if its Raft address overrides the flags, as in etcd. Else return None.
 
     A record has no name after a restore. The flags then apply, until the node has recorded its name.
     """

@@ -1,4 +1,4 @@
-"""The checks that the leader runs before it proposes any membership change.
+"""The leader's checks of requested membership changes. Automatic promotion does not use them.
 
 - The caller's permission is checked again, because this node may not have known that auth was enabled.
 - A change that leaves too few active voters for a quorum is rejected unless it is forced: it could not be reverted
@@ -26,9 +26,10 @@ _log = get_logger("cluster")
 async def make_change(
     node: Node, decide: Callable[[], ConfChange | None], call: CallContext, *, is_forced: bool = False
 ) -> bool:
-    """Propose the change that `decide` returns, with no yield in between. Return False if it returns None.
+    """Propose the change that `decide` returns. Return False if it returns None.
 
-    Raises the errors of `decide_change` and `MembershipChanges.make`.
+    No other task runs between the decision and the proposal. Raises the errors of `decide_change` and
+    `MembershipChanges.make`.
     """
     change = await decide_change(node, decide, call, is_forced=is_forced)
     if change is not None:

@@ -49,8 +49,8 @@ def ensure_address(address: common_pb2.NodeAddress) -> None:
 def ensure_vacant(node: Node, raft_address: str, *, is_swapping: bool = False) -> None:
     """Raise if a member already has this Raft address.
 
-    The error is `ChangeRefused` if that member was only announced or the caller is migrating from etcd, and
-    `NotApplied` otherwise.
+    The error is `ChangeRefused` if that member was added but has not joined, or if the caller is migrating from etcd.
+    Otherwise it is `NotApplied`.
     """
     for node_id, member in node.members.by_id.items():
         if member.raft_address != raft_address:

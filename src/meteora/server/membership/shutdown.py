@@ -1,6 +1,6 @@
 """Leaving the cluster or transferring leadership at shutdown.
 
-The node logs each wait with its timeout, and any failure, because a user who pressed Ctrl-C is waiting. It stops
+The node logs the attempt with its timeout, and any failure, because a user who pressed Ctrl-C is waiting. It stops
 regardless of the outcome.
 """
 
@@ -16,13 +16,16 @@ LEAVE_SECONDS = 5.0
 """Timeout in seconds for leaving the cluster. After it the node stops, and can be removed through another member."""
 
 LAST_WORDS_SECONDS = 0.3
-"""Seconds that a leaving node keeps running, so that the commit of its removal can propagate."""
+"""Maximum seconds that a leaving node waits to apply its own removal."""
 
 _log = get_logger("server")
 
 
 async def leave_or_transfer(node: Node, cluster: Cluster, *, leaves: bool) -> None:
-    """Leave the cluster if `leaves` is set. Otherwise transfer leadership, to avoid an election timeout."""
+    """Leave the cluster if `leaves` is set. Otherwise transfer leadership, to avoid an election timeout.
+
+    Do nothing if the node has failed or was removed.
+    """
     if node.failed.done() or node.removed.done():
         return
     if leaves:

@@ -47,7 +47,10 @@ class LeadershipTransfer:
             _log.info("transferred leadership on request", leader=node_id)
 
     async def _ensure_active_voter(self, successor: int, deadline: float) -> None:
-        """Raise `ChangeRefused` unless `successor` is an active voter. Wait briefly, as this leader may be new."""
+        """Raise `ChangeRefused` if `successor` is not a voter, or does not respond to this leader.
+
+        Wait briefly for a response, because this node may have just been elected.
+        """
         loop = asyncio.get_running_loop()
         wait_deadline = min(loop.time() + PEER_RESPONSE_SECONDS, deadline)
         while True:
@@ -69,7 +72,7 @@ class LeadershipTransfer:
             raise ChangeRefused(f"node {node_id} is {what}; choose one of the voters: {voters}")
 
     async def _wait_for_new_leader(self, before: int, successor: int, deadline: float) -> None:
-        """Wait until this node knows the new leader or the deadline passes, so that the response names it."""
+        """Wait until this node knows the new leader, so that the response can name it. Stop at the deadline."""
         while before != successor and self._node.leader_id in (0, before):
             if asyncio.get_running_loop().time() >= deadline:
                 return

@@ -64,7 +64,7 @@ async def ensure_only_cluster(config: NodeConfig, directory: DataDirectory, node
     not find it.
     """
     instance_id, members = node.settings.instance_id, node.members
-    # A node that was only announced has no instance id, and does not keep this one from committing alone.
+    # A member that was added but has not joined has no instance id, and does not keep this node from committing alone.
     joined = [member.instance_id for member in members.by_id.values() if member.instance_id]
     is_alone = joined == [instance_id] and len(members.configuration.voters) == 1
     assert directory.identity is not None

@@ -2,11 +2,12 @@
 
 Such a state either predates the node's admission or belongs to another cluster. With a truncated log the two look
 alike, and replay can add the node to either. Startup therefore records the state's members as unconfirmed members
-(`witnesses` on the wire), and the node stays closed to clients (`meteora.node.disk.belonging`). The state belongs to
+(`witnesses` on the wire), and the node rejects client requests (`meteora.node.disk.belonging`). The state belongs to
 this cluster if the cluster knows them all as current or former members.
 
-Releases up to 0.5.0 return no verdict. Such a peer confirms the state only by being one of the unconfirmed members. If
-none of those is still a voter, they may never respond, so the node opens once a quorum responds without objection.
+Releases up to 0.5.0 do not report whether they know them. Such a peer confirms the state only by being one of the
+unconfirmed members. If none of those is still a voter, they may never respond, so a quorum of responses without a
+mismatch is enough.
 """
 
 import asyncio
@@ -52,9 +53,9 @@ async def wait_for_confirmation(node: Node, cluster_id: int, unconfirmed_members
 def is_confirmed(
     unconfirmed_members: Set[int], replies: Collection[peer_pb2.MeetReply], members: Members, instance_id: int
 ) -> bool:
-    """Return whether the replies confirm the state of `instance_id`. Raise `StateDiverged` if it is foreign.
+    """Return whether the replies confirm this node's state. Raise `StateDiverged` if it is another cluster's.
 
-    A quorum must respond, because a peer that is closed to clients may have received the same foreign state.
+    A quorum must respond, because a peer that is still catching up may have received the same wrong state.
     """
     verdicts = {reply.knows_witnesses for reply in replies if reply.HasField("knows_witnesses")}
     if False in verdicts or not members.instance_ids >= {instance_id, *unconfirmed_members}:

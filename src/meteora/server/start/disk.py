@@ -32,7 +32,10 @@ _log = get_logger("server")
 
 
 def etcd_trace_of(config: NodeConfig, root: Path) -> str:
-    """Return etcd's default directory if it is separate and may hold data, else the result of `trace_of_etcd`."""
+    """Return the path of earlier data that forbids a bootstrap, or an empty string.
+
+    etcd's default directory is checked first, unless it is `root`. See `trace_of_etcd` for the other locations.
+    """
     for default in config.etcd_default_directories:
         if _may_have_data(default) and os.path.realpath(default) != os.path.realpath(root):
             return str(default.absolute())
@@ -67,7 +70,10 @@ class NodeDisk:
         self.directory = directory
 
     async def open(self, parts: AsyncExitStack) -> tuple[RaftLog, StateMachine, Snapshots]:
-        """Open log and state, and apply all committed entries. `parts` closes them. Raises `StorageError`."""
+        """Open the log and the state, and replay the log up to its stored commit index.
+
+        `parts` closes them. Raises `StorageError`.
+        """
         state_machine = parts.enter_context(closing(self.open_state()))
         log = parts.enter_context(self.opened_log(state_machine.applied_index))
         await self.run(ensure_own_state, self.directory, log, state_machine)
@@ -92,7 +98,7 @@ class NodeDisk:
             )
 
     async def run(self, function: Callable[[*Arguments], T], *arguments: *Arguments) -> T:
-        """Run a function in a thread. Wait for it even when cancelled, because the directory closes next."""
+        """Run a function in a thread. If cancelled, wait for it, so that the directory is not closed under it."""
         working = asyncio.ensure_future(asyncio.to_thread(function, *arguments))
         try:
             return await asyncio.shield(working)

@@ -22,14 +22,14 @@ class Findings(NamedTuple):
 
     identity: Identity | None = None
     former: Identity | None = None
-    """The identity of the most recently set-aside state. Read only if the directory has no cluster."""
+    """The identity of the state that was most recently moved aside, if any. None if the directory has a cluster."""
     has_log: bool = False
     has_only_etcd: bool = False
     """Whether the directory has etcd data and is not yet part of a Meteora cluster."""
     etcd_trace: str = ""
     """The path of etcd data that a migration would miss, such as `.member`, or of a former member's marker."""
     old_data: str = ""
-    """A directory in which a runbook has set data aside."""
+    """The name of the latest `.before-*` directory, left by a restore or recovery runbook. Empty if there is none."""
     damage: MeteoraError | None = None
     """The corruption error that ended the previous run of a node with `--auto-replace`."""
     damaged_states: Sequence[str] = ()
@@ -105,7 +105,10 @@ def _plan_of_newcomer(config: NodeConfig, found: Findings) -> Plan:
 
 
 def needs_announcement(config: NodeConfig, former: Identity | None) -> bool:
-    """Return whether the node must be added before it joins, so that a restart cannot undo its removal."""
+    """Return whether an operator must add the node before it joins, as in etcd.
+
+    This keeps a restart from undoing the node's removal.
+    """
     state = config.initial_cluster_state
     return state == "existing" if former is None else state is not None and former.removed
 

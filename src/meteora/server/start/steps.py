@@ -1,7 +1,7 @@
 """Execution of the startup plan, until the data directory belongs to a cluster member.
 
-Each step persists its result only when it is final. After a crash, the next start therefore makes the same plan and
-repeats the step.
+The cluster id is persisted only after the node has joined or bootstrapped a cluster. After an earlier crash, the next
+start therefore tries again.
 """
 
 import asyncio
@@ -67,7 +67,7 @@ class Start:
 
     @property
     def waits_for_peers(self) -> bool:
-        """Whether the node needs other nodes before it can serve."""
+        """Whether startup may have to wait for other nodes, in order to join or migrate."""
         return self._plan not in (Plan.RESUME, Plan.FOUND) or self.swap.is_in_progress
 
     async def run(self, config: NodeConfig, host: Host) -> Identity:
@@ -161,7 +161,7 @@ class Start:
         members: Mapping[str, peer_pb2.MeetReply],
         found: Findings,
     ) -> None:
-        """Join through the members that expect this node. If none does, the node must have been added."""
+        """Join through the members whose bootstrap settings match. Others may require adding the node first."""
         causes = {address: why_unexpected(config, reply) for address, reply in members.items()}
         expecting = [address for address, cause in causes.items() if cause is None]
         # A node with .member was an etcd member, whose flags may have been stale for a long time.

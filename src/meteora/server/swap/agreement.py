@@ -2,9 +2,10 @@
 
 Each node blocks etcd with a guard file, publishes its status (`Standing`), and polls the status of its peers:
 
-1. A node whose data is complete, confirmed and the best that it sees becomes a *candidate*. It picks a random ballot
-   and converts its data.
-2. A voter whose log a converted candidate covers durably *pledges* to that ballot. A candidate does not pledge.
+1. Among the nodes whose data has all acknowledged writes and matches a quorum, the most up-to-date becomes a
+   *candidate*. It picks a random ballot number and converts its data.
+2. Another node then persists a vote (a *pledge*) for that ballot, if the candidate's data has every change in that
+   node's log. A candidate does not pledge.
 3. A candidate with pledges from a quorum, counting itself, bootstraps the cluster. All other nodes join it.
 
 Rules:
@@ -235,7 +236,7 @@ class Agreement:
         return Wait(f"{cause}: start Meteora on {silent}. If you can't, {fix}")
 
     def _choose(self, standings: Collection[Standing], sources: Collection[Report], *, is_patient: bool) -> Act | Wait:
-        """Return the next step. `sources` are the reports of the complete and confirmed databases."""
+        """Return the next step. `sources` are the databases that have all acknowledged writes and match a quorum."""
         own, reports = self.standing, [self._report, *(standing.report for standing in standings)]
         rival = max((each for each in standings if each.ballot), key=lambda each: _rank(each.report), default=None)
         if self._report not in sources:

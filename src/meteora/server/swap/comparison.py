@@ -1,10 +1,11 @@
-"""Comparison of the etcd members' data, so that a corrupt database never replaces good ones. No I/O.
+"""Comparison of the etcd members' data, so that a corrupt database does not replace good ones. No I/O.
 
 The members compare their users and roles, and their keys at each member's last revision.
 
 - If a quorum has the same digest, each member with a different digest is *outvoted*.
 - Any other mismatch is a *tie*, and no member may become the source.
-- A source must be *confirmed*: a quorum has the same keys. A compacted revision confirms nothing.
+- A source must be *confirmed*: each member of a quorum has the same keys at the last revision that it shares with the
+  source. A compacted revision cannot be compared.
 """
 
 from collections import defaultdict
@@ -38,7 +39,7 @@ class Comparison:
 
     def __init__(self, standings: Collection[Standing]) -> None:
         self.outvoted: dict[int, str] = {}
-        """A description of each outvoted member's mismatch, by member id."""
+        """A description of the mismatch, by the id of each member that differs from a quorum."""
         voters = voters_of(max((each.report for each in standings), key=lambda report: report.applied_index))
         for subject, sides in _differences(standings):
             for winners in (side for side in sides if _is_majority(side, voters)):
@@ -53,11 +54,14 @@ class Comparison:
         """A description of the first unresolved mismatch, or empty if there is none."""
 
     def is_undisputed(self, report: Report) -> bool:
-        """Return whether there is no tie and the member is not outvoted."""
+        """Return whether a quorum resolves every mismatch, and this member is never in the minority."""
         return not self.tie and report.member_id not in self.outvoted
 
     def confirms(self, source: Report, reports: Iterable[Report]) -> bool:
-        """Return whether a quorum among `reports` has the source's keys. All needed digests must be present."""
+        """Return whether a quorum matches the source, each member at their last common revision.
+
+        The compared statuses must include all needed digests (see `lack_digests`).
+        """
         agreeing = [
             report
             for report in filter(self.is_undisputed, reports)

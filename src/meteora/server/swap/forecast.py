@@ -22,7 +22,7 @@ from meteora.server.swap.rule import conflict, name_of
 from meteora.transport.dialler import Dialler
 
 SPACE_FACTOR: Final = 2
-"""Maximum free space that a member needs, as a multiple of the used size of etcd's database."""
+"""Estimated free space that a member needs, as a multiple of the used size of etcd's database."""
 
 START_SECONDS: Final = 5
 SECONDS_PER_GIGABYTE: Final = 120

@@ -3,9 +3,10 @@
 1. The node blocks etcd with a guard file, and writes an identity without a cluster id, and the `swap` file. After a
    crash, etcd stays blocked and the next start resumes. An error or a signal rolls this back, unless other nodes may
    depend on this one.
-2. The node reads etcd's data and agrees on a source with its peers. A candidate converts its data, and a restart
-   discards the result.
-3. The source bootstraps the cluster, and the other nodes join as announced members. Each stores the cluster id.
+2. The node reads etcd's data, and agrees with its peers on the member whose data is used (the source). A candidate for
+   source converts its data, and a restart discards the result.
+3. The source bootstraps the cluster with all etcd members already added, and the other nodes join. Each stores the
+   cluster id.
 
 None of these steps modifies etcd's files.
 """
@@ -53,14 +54,14 @@ PAUSE_SECONDS: Final = 0.1
 """Seconds between polls of the peers."""
 
 LONE_PAUSE_SECONDS: Final = 0.5
-"""Seconds between polls while no other node responds, which may last for days."""
+"""Seconds between polls while at most one node (usually this one) responds, which may last for days."""
 
 PATIENCE_SECONDS: Final = 2.0
 """Seconds to wait for all voters before a quorum proceeds without the rest."""
 
 CROSS_CHECK_SECONDS: Final = 20.0
-"""Seconds to wait instead while this node is ahead of all responding peers. An unresponsive voter also has the last
-revisions, and may reveal corruption in them.
+"""Seconds to wait for all voters while this node is ahead of all responding peers. An unresponsive voter may also have
+the last revisions, and reveal corruption in them.
 """
 
 REFUSAL_GRACE_SECONDS: Final = 10.0
@@ -310,7 +311,7 @@ def missing_log_obstacle(directory: Path) -> str:
 
 
 async def _wait_for_peer_refusals(agreement: Agreement, dialler: Dialler) -> None:
-    """Wait up to `REFUSAL_GRACE_SECONDS` until every peer has also refused to migrate or is unreachable."""
+    """Wait up to `REFUSAL_GRACE_SECONDS` until every reachable migrating peer has also refused."""
     with suppress(TimeoutError):
         async with asyncio.timeout(REFUSAL_GRACE_SECONDS):
             while True:

@@ -22,8 +22,8 @@ CHECK_SECONDS: Final = 0.5
 CONNECT_SECONDS: Final = 3.0
 
 FAILURES: Final = 3
-"""Consecutive checks in which a member dials in but is unreachable, before this blocks the migration. An etcd that is
-shutting down can fail one check.
+"""Consecutive checks in which a voter connects to this node but is itself unreachable, before this blocks the
+migration. An etcd that is shutting down can fail one check.
 """
 
 OWN_FAILURES: Final = 10
@@ -54,9 +54,11 @@ class Reach:
     def __init__(self, config: NodeConfig, report: Report) -> None:
         self.obstacles: list[str] = []
         self.etcds = ""
-        """The names of the members that ran etcd at the last check. Empty while any reachability check fails."""
+        """The names of the members whose etcd contacted this node in the last check interval. Empty while any
+        reachability check fails.
+        """
         self.is_reached = False
-        """Whether any call has arrived at this node's peer port."""
+        """Whether a `Meet` RPC or an etcd stream request has arrived at this node's peer port."""
         self.pages = WebApplication(0)
         """The HTTP handlers for etcd's requests on the peer port."""
         self._dialler = Dialler(None, config.peer_routes, config.peer_source_host)

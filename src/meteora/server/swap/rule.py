@@ -42,7 +42,10 @@ def is_whole(source: Report, reports: Iterable[Report]) -> bool:
 
 
 def conflict(one: Report, other: Report) -> str | None:
-    """Return why two reports can't share a history, or None if they can. `comparison` handles corrupt keys."""
+    """Return why two reports can't share a history, or None if no conflict is evident.
+
+    `comparison` handles corrupt keys.
+    """
     low, high = sorted((one, other), key=lambda report: report.applied_index)
     names = f"{name_of(low)} and {name_of(high)}"
     if has_log(low) and has_log(high):

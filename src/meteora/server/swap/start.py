@@ -2,11 +2,11 @@
 
 1. A node with etcd data and no cluster locks etcd's database, and bootstraps or joins the new cluster (`moving`).
 2. It moves etcd's files aside, leaving only the guard file in member/wal. After a crash, the next start finishes this.
-3. The node runs, and the other members copy the source's state. It serves once most members are voters, so that no
-   write depends on one disk. Absent voters must also count toward the quorum size, so that etcd cannot form a second
-   quorum. Leases do not expire until then.
+3. The node runs, and the other members copy the source's state. It serves once the voters outnumber the learners that
+   await promotion, so that writes are replicated. Every etcd voter must also be a voter by then, even if it is down, so
+   that etcd cannot form a second quorum. Leases do not expire until then.
 
-Under `meteora etcd`, a node with nothing to migrate only writes the guard file and the marker file.
+Under `meteora etcd`, a node with nothing to migrate still writes the guard file and the marker file.
 """
 
 import asyncio
@@ -144,7 +144,10 @@ def _locked_database(root: Path) -> BinaryIO:
 
 
 def _has_majority(node: Node) -> bool:
-    """Return whether the node is admitted, most members are voters, and absent voters count toward the quorum size."""
+    """Return whether this node is admitted and enough members have been promoted.
+
+    The voters must outnumber the learners that await promotion, and no etcd voter may be among those learners.
+    """
     members = node.members
     own = members.by_id.get(node.node_id)
     is_admitted = own is not None and own.instance_id == node.settings.instance_id

@@ -15,7 +15,7 @@ LAG_ENTRIES: Final = 1_000
 """Lag in entries that is considered normal, because that many may be in flight."""
 
 LAG_SAMPLES: Final = 5
-"""Consecutive samples over which a lag must grow before it is reported."""
+"""Consecutive samples over which a lag must grow overall, and never shrink, before it is reported."""
 
 SLOW_DISK_SAMPLES: Final = 15
 """Samples for which a slow write stays reported: 30 seconds."""

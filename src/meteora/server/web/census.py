@@ -19,7 +19,7 @@ PAGE_RECORDS: Final = 1_000
 READ_SECONDS: Final = 5.0
 
 REST_FACTOR: Final = 20
-"""Ratio of the pause after a count to its duration."""
+"""Cooldown after a count, as a multiple of its duration."""
 
 WAIT_SECONDS: Final = 0.2
 """Maximum seconds that the page waits for a count before it shows the previous numbers."""
@@ -34,13 +34,13 @@ class Census:
         self._node = node
         self.keys: int | None = None
         self.leases: int | None = None
-        """Both are None until the first count ends."""
+        """Each is None until it has first been counted."""
         self._counted_index = 0
         self._rests_until = 0.0
         self._counting: asyncio.Task[None] | None = None
 
     async def refresh(self) -> None:
-        """Count again if the state has changed and the pause is over. Wait briefly for the result."""
+        """Start a new count if the state has changed and the cooldown has passed. Wait briefly for it."""
         is_idle = self._counting is None or self._counting.done()
         index = self._node.status().applied_index
         if is_idle and index != self._counted_index and asyncio.get_running_loop().time() >= self._rests_until:

@@ -107,6 +107,6 @@ def _calls(path: str, counts: CallCounts) -> Iterator[Sample]:
     # Export zeros, because rate() misses the first failures of a series that did not exist before.
     for code, count in ((_NO_FAILURES if counts.seen else {}) | counts.failed).items():
         yield metrics.CALLS_HANDLED, (*labels, _CODES[code]), count
-    # Skip calls that wait for other clients, which would trigger the slow request alert.
+    # Skip long-running methods, which would trigger the slow request alert.
     if any(counts.seconds.counts) and Trait.LASTS not in METHODS[path].traits:
         yield metrics.CALL_SECONDS, labels, counts.seconds

@@ -30,7 +30,7 @@ class PeerStatuses:
         self._asked_at = 0.0
 
     async def ask(self, addresses: Mapping[int, str]) -> dict[int, NodeStatusReply | None]:
-        """Return each member's status by node id, or None for a member that did not respond in time."""
+        """Return each member's status by node id, or None for a member whose status could not be fetched."""
         self._asked_at = asyncio.get_running_loop().time()
         await self._keep_only(set(addresses.values()))
         answers = await asyncio.gather(*(self._ask(member, address) for member, address in addresses.items()))

@@ -33,7 +33,7 @@ class Probes:
     """The probe handlers of one node."""
 
     def __init__(self, node: Node, cluster_id: int, *, has_etcd_names: bool = False) -> None:
-        """With `has_etcd_names`, `/livez` and `/readyz` use etcd's checks."""
+        """With `has_etcd_names`, `/livez` and `/readyz` have the same named checks as in etcd."""
         self._has_etcd_names = has_etcd_names
         self._node = node
         self._cluster_id = cluster_id

@@ -30,7 +30,7 @@ class Sample:
     at: float
     """Unix time in seconds."""
     requests: float
-    """Rate of client requests that this node completed, including failures."""
+    """Rate of completed requests, including failures, to the methods with `Trait.COUNTED`."""
     writes: float
     """Rate of writes applied on this node, from the clients of all nodes."""
     request_p50: float | None

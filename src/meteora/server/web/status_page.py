@@ -131,7 +131,7 @@ class StatusPage:
         }
 
     def _has_majority(self, answers: dict[int, NodeStatusReply | None], unreachable: dict[int, str]) -> bool:
-        """Return whether this node is the leader and reaches a quorum, or its leader confirms its role.
+        """Return whether this node leads and reaches a quorum, or its leader still reports being the leader.
 
         Knowing a leader is not enough, because a node remembers a failed leader until its election timeout.
         """
@@ -180,7 +180,7 @@ class StatusPage:
         }
 
     def _lag(self, node_id: int, applied: int | None) -> int | None:
-        """Return a member's replication lag if this node knows its match index, else its apply lag, if known."""
+        """Return a member's lag in entries, by its match index or else its applied index. None if unknown."""
         status = self._node.status()
         match_index = known_matches(self._node).get(node_id)
         if match_index is not None:
