@@ -119,7 +119,7 @@ STEPPING_BACK = {
     "": ["transferring leadership gives_up_after_seconds=2.0", "no other member could take over"],
     "-l": [
         "leaving the cluster: waiting for a quorum gives_up_after_seconds=5.0",
-        "could not leave: this node stays a member; to remove it, run `meteora leave` against another member",
+        "could not leave: this node may still be a member; to remove it, run `meteora leave` against another member",
     ],
 }
 
