@@ -196,7 +196,7 @@ class BackupReader:
         expected = self._digest.digest()
         if self._read(DIGEST_BYTES, "its checksum") != expected:
             raise BackupDamaged("its checksum does not match: it is corrupt")
-        rest = self._file.read(SEAL_ALIGNMENT_BYTES + DIGEST_BYTES)
+        rest = self._read_up_to(SEAL_ALIGNMENT_BYTES + DIGEST_BYTES)
         if rest and rest != self._seal():
             raise self._corrupt("it has trailing data")
         self.summary = summary
@@ -216,11 +216,14 @@ class BackupReader:
             raise self._corrupt("a frame checksum does not match")
         return kind, payload
 
-    def _read(self, size_bytes: int, what: str) -> bytes:
+    def _read_up_to(self, size_bytes: int) -> bytes:
         try:
-            data = self._file.read(size_bytes)
+            return self._file.read(size_bytes)
         except OSError as error:
             raise BackupDamaged(f"it can't be read at byte {self.position_bytes}: {error.strerror}") from error
+
+    def _read(self, size_bytes: int, what: str) -> bytes:
+        data = self._read_up_to(size_bytes)
         if len(data) < size_bytes:
             raise BackupDamaged(f"it ends at byte {self.position_bytes + len(data)}, where {what} should be")
         self.position_bytes += size_bytes

@@ -297,17 +297,23 @@ def test_of_two_restores_that_both_found_it_empty_one_is_refused_and_disturbs_no
 
 
 class Unreadable(io.BytesIO):
+    def __init__(self, content: bytes, from_byte: int) -> None:
+        super().__init__(content)
+        self._from_byte = from_byte
+
     def read(self, size: int | None = -1, /) -> bytes:
-        if self.tell() > 200:
+        if self.tell() >= self._from_byte:
             raise OSError(errno.EIO, "I/O error")
         return super().read(size)
 
 
-def test_a_backup_that_cannot_be_read_is_named_and_not_the_directory(content: bytes, tmp_path: Path) -> None:
+@pytest.mark.parametrize("is_at_end", [False, True])
+def test_a_backup_that_cannot_be_read_is_named_and_not_the_directory(
+    content: bytes, tmp_path: Path, is_at_end: bool
+) -> None:
+    file = Unreadable(content, len(content) if is_at_end else 200)
     with pytest.raises(BackupDamaged, match=r"it can't be read at byte [0-9]+: I/O error"):
-        restore_backup(
-            Unreadable(content), tmp_path / "new", node_id=1, kv_address="a:1", raft_address="a:2", on_progress=quiet
-        )
+        restore_backup(file, tmp_path / "new", node_id=1, kv_address="a:1", raft_address="a:2", on_progress=quiet)
     assert not (tmp_path / "new").exists()
 
 
