@@ -56,7 +56,7 @@ BCRYPT_COST: Final = WholeNumber("COST", "bcrypt cost", 31, minimum=10)
 """The minimum is etcd's default."""
 _PORT = WholeNumber("PORT", "port", MAX_PORT)
 _REQUEST_BYTES = Size(
-    "BYTES", "number of bytes", HIGHEST_MAX_REQUEST_BYTES, reason="32 MiB, the limit for messages between members"
+    "BYTES", "number of bytes", HIGHEST_MAX_REQUEST_BYTES, reason="32 MiB, half the limit for messages between members"
 )
 
 _TXN_OPS = WholeNumber("COUNT", "number of operations", HIGHEST_MAX_TXN_OPS, minimum=DEFAULT_MAX_TXN_OPS)
@@ -134,7 +134,7 @@ class NodeConfig:
         False,
         "--learner",
         kind=Flag(),
-        meaning="Join as a read replica, which never votes; ignored once this node is a member.",
+        meaning="Join as a read replica, which does not vote; ignored once this node is a member.",
     )
     enable_auto_leaving: bool = setting(
         False,
@@ -317,7 +317,7 @@ class NodeConfig:
         None,
         "--bcrypt-cost",
         kind=BCRYPT_COST,
-        meaning="Hash new passwords with bcrypt at this cost, so that etcd can verify them.",
+        meaning="Hash new passwords of up to 72 bytes with bcrypt at this cost, so that etcd can verify them.",
         default_meaning="argon2id",
     )
     watch_progress_seconds: float = setting(

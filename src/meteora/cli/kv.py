@@ -209,5 +209,8 @@ def _age_of(read: "SerializableRead") -> str:
     if read.staleness_seconds is None and not read.applied_index:
         return "the age of this value is unknown"
     if read.staleness_seconds is None:
-        return f"as of entry {read.applied_index}; its age is unknown: the node has had no leader since its start"
+        return (
+            f"as of entry {read.applied_index}; its age is unknown: no leader has confirmed the node's state since "
+            "startup"
+        )
     return f"as of entry {read.applied_index}; writes from the last {read.staleness_seconds:.3f} s may be missing"

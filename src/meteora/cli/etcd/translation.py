@@ -207,7 +207,7 @@ def _unused_tls(flags: Flags, peer_urls: list[Url]) -> dict[str, str]:
     unused: dict[str, str] = {}
     for group, urls, prefix in ((CLIENT_TLS, clients, ""), (PEER_TLS, peers, "peer-")):
         if not any(url.is_tls for url in urls):
-            unused |= dict.fromkeys(group, "(no URL uses https)")
+            unused |= dict.fromkeys(group, "(none of the URLs it applies to uses https)")
         elif f"{prefix}cert-file" in flags:
             unused[f"{prefix}auto-tls"] = "(a certificate is configured)"
     return {flag: why for flag, why in unused.items() if flags.get(flag, "false") != "false"}
