@@ -20,7 +20,7 @@ def _clock(name: str, otherwise: Callable[[], float]) -> Callable[[], float]:
 monotonic: Final = _clock("CLOCK_MONOTONIC", time.monotonic)
 """Return the monotonic time in seconds."""
 
-# On systems without CLOCK_BOOTTIME, CLOCK_MONOTONIC keeps running during suspend. So does `time.monotonic` on Windows,
+# macOS lacks CLOCK_BOOTTIME, but its CLOCK_MONOTONIC keeps running during suspend. So does `time.monotonic` on Windows,
 # which has neither clock.
 _since_boot: Final = _clock("CLOCK_BOOTTIME", monotonic)
 

@@ -28,7 +28,7 @@ DEFAULT_MAX_REQUEST_BYTES = 1_572_864
 """1.5 MiB, as in etcd: a huge value must not delay heartbeats behind it on the same stream."""
 
 DEFAULT_MAX_TXN_OPS: Final = 128
-"""etcd's default. It is also the minimum, because the client's shared state needs this many operations."""
+"""etcd's default. It is also the minimum, because the client's shared state recipe needs this many operations."""
 
 HIGHEST_MAX_TXN_OPS: Final = 20_000
 """Maximum for `--max-txn-ops`, equal to the key limit of an undo. A cap is needed because transactions are parsed and
@@ -349,8 +349,8 @@ class NodeConfig:
     etcd_default_directories: tuple[Path, ...] = ()
     """Possible locations of etcd's default data directory, if a Meteora setting overrides that default."""
     has_etcd_flags: bool = False
-    """Whether the node runs under `meteora etcd`. If so, it is ready only once it has a leader, and after the first
-    start its Raft address comes from its member record.
+    """Whether the node runs under `meteora etcd`. Among other effects, it is then ready only once it has a leader, and
+    a named member takes its Raft address from its member record.
     """
     cluster_token: str = "etcd-cluster"
     """etcd's --initial-cluster-token. Used only with `has_etcd_flags`."""
@@ -537,7 +537,7 @@ class NodeConfig:
 
     @property
     def peers_to_ask(self) -> tuple[str, ...]:
-        """The Raft addresses to contact when joining. Empty if this node bootstraps a single-node cluster."""
+        """The Raft addresses to contact when joining: -p, or else the other addresses in --initial-cluster."""
         if self.peer_raft_address is not None:
             return (self.peer_raft_address,)
         return tuple(address for address in self.initial_cluster if address != self.raft_address)

@@ -1,17 +1,17 @@
 """Meteora's exception hierarchy.
 
     MeteoraError
-    ├── ConfigurationError      an option is invalid; the message names it
-    ├── StartupError            the node can't start; no data was changed
+    ├── ConfigurationError      an option or an input is invalid
+    ├── StartupError            the node can't start
     │   ├── AddressInUse        the listen address can't be bound
     │   ├── DataDirectoryError  not writable, in use, foreign, too new, or from a removed node
-    │   │   ├── DirectoryDamaged  incomplete, or missing data that the member has acknowledged
+    │   │   ├── DirectoryDamaged  incomplete, outdated, or with a corrupt identity
     │   │   └── DirectoryMoved    the path now points elsewhere: the node stops
-    │   └── JoinRefused         the cluster rejects this node; the message says why
+    │   └── JoinRefused         this node can't join; the message says why
     ├── InternalError           a bug violated an invariant: the node stops
     ├── StorageError            a disk or data failure: the node stops and keeps its data
     │   ├── DiskFailure         an I/O error
-    │   ├── DiskFull            no space left
+    │   ├── DiskFull            not enough space
     │   └── Corruption          a checksum mismatch or malformed data
     ├── ReleaseTooOld           the cluster uses features of a later release: the node stops and keeps its data
     ├── StateDiverged           this node's state differs from its peers' at the same index: the node stops
@@ -21,20 +21,20 @@
     ├── ArchiveError            an archive is unusable; nothing was restored
     │   ├── ArchiveUnavailable  the directory or bucket is inaccessible; a retry may succeed
     │   ├── ArchiveDamaged      a file or a revision is missing or corrupt; the message names it
-    │   └── ArchiveRefused      from another cluster or a later release, or the point in time is not covered
-    └── RequestError            a request failed; the message states the outcome
+    │   └── ArchiveRefused      unsuitable for the request, such as a time that it does not cover
+    └── RequestError            a request failed
         ├── InvalidRequest      the request is invalid or exceeds a limit: not applied
         │   └── TooCostly       the request exceeds the per-request work or memory limit
-        ├── Overloaded          a bounded queue is full: not applied
-        ├── NoRoom              a member is low on disk space: not applied, free some space
-        ├── NotApplied          no leader accepted the request in time: definitely not applied
+        ├── Overloaded          a queue is full or a limit was reached: not applied
+        ├── NoRoom              a space alarm is active: not applied
+        ├── NotApplied          not served, for example for lack of a leader: definitely not applied
         │   └── NotRead         a disk read on this node timed out
-        ├── OutcomeUnknown      a write got no response: it may or may not be applied
+        ├── OutcomeUnknown      a write's result is unavailable: it may or may not be applied
         │   └── NotReported     the write was applied, but its response exceeds a limit
         ├── HistoryGone         the required revision was compacted: not applied
         ├── Unauthenticated     no valid credentials: not applied, log in
-        ├── PermissionDenied    none of the user's roles permits the request: not applied
-        ├── ChangeRefused       a membership, leadership or similar change was rejected; the message says why
+        ├── PermissionDenied    the caller may not make this request: not applied
+        ├── ChangeRefused       a membership, user or similar operation was rejected; the message says why
         └── ...                 errors that only clients raise, in `meteora.client.errors`
 
 The Raft core has its own hierarchy in `meteora.raft.errors`, because it does not depend on the rest of Meteora.
@@ -69,11 +69,11 @@ class _PathAwareError(MeteoraError):
 
 
 class ConfigurationError(_PathAwareError):
-    """An option, or a combination of options, that can't be used."""
+    """An option, a combination of options, or an input can't be used."""
 
 
 class StartupError(MeteoraError):
-    """The node can't start. No data was changed."""
+    """The node can't start."""
 
 
 class AddressInUse(StartupError):
@@ -85,7 +85,7 @@ class DataDirectoryError(StartupError, _PathAwareError):
 
 
 class DirectoryDamaged(DataDirectoryError):
-    """The data directory is missing data that the member has acknowledged. This can also be detected at runtime."""
+    """The data directory is incomplete or outdated, or its identity is corrupt. Also raised at runtime."""
 
 
 class DirectoryMoved(DataDirectoryError):
@@ -93,11 +93,11 @@ class DirectoryMoved(DataDirectoryError):
 
 
 class JoinRefused(StartupError):
-    """The cluster has permanently rejected this node, so retrying won't help."""
+    """This node can't join the cluster, and retrying with the same settings and data won't help."""
 
 
 class StorageError(_PathAwareError):
-    """The disk, or its data, can't be trusted. The process must stop."""
+    """A disk operation failed, or stored data can't be trusted. A node normally stops."""
 
 
 class DiskFailure(StorageError):
@@ -105,7 +105,7 @@ class DiskFailure(StorageError):
 
 
 class DiskFull(StorageError):
-    """No space left on the device."""
+    """The device does not have enough free space."""
 
 
 class Corruption(StorageError):
@@ -155,7 +155,7 @@ class ArchiveDamaged(ArchiveError):
 
 
 class ArchiveRefused(ArchiveError):
-    """The archive is from another cluster or a later release, or does not cover the requested point in time."""
+    """The archive is unsuitable for the request, for example because it does not cover the point in time."""
 
 
 class InternalError(_PathAwareError):
@@ -187,7 +187,7 @@ NO_ROOM = "no room for more"
 
 
 class NoRoom(RequestError):
-    """A voter is over its quota or low on disk space, so puts are rejected. The request had no effect."""
+    """A space alarm is active, usually for a voter's quota or low disk space. The request had no effect."""
 
 
 class NotApplied(RequestError):
@@ -199,7 +199,7 @@ class NotRead(NotApplied):
 
 
 class OutcomeUnknown(RequestError):
-    """A write got no response in time. It may have been applied, or may still be."""
+    """A write's result is unavailable, for example after a timeout. It may have been applied, or may still be."""
 
 
 class NotReported(OutcomeUnknown):
@@ -210,7 +210,7 @@ HISTORY_ADVICE = (
     "History is compacted by the nodes' --history setting, the quota, or a client's Compact call. `meteora export "
     "--from-backup` reads older keys from a backup, and --from-archive from an archive"
 )
-"""Advice appended to `HistoryGone` messages."""
+"""Advice for errors about compacted history."""
 
 
 class HistoryGone(RequestError):
@@ -218,12 +218,12 @@ class HistoryGone(RequestError):
 
 
 class Unauthenticated(RequestError):
-    """The request has no credentials, a wrong user name or password, or an expired token."""
+    """The request has no valid credentials, for example because of a wrong password or an expired token."""
 
 
 class PermissionDenied(RequestError):
-    """None of the user's roles permits the request; the message names the missing permission."""
+    """The caller is not permitted to make this request."""
 
 
 class ChangeRefused(RequestError):
-    """A membership change, leadership transfer or similar change was rejected; the message says why."""
+    """The cluster rejected a request, such as a membership change or a user operation; the message says why."""

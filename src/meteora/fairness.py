@@ -1,6 +1,6 @@
 """Fairness between a node's clients: fair queueing and admission control.
 
-A client is one connection. Both mechanisms track individual clients only when the node is overloaded.
+A client is one connection. `FairQueue` and `Holdings` track individual clients only under a backlog or above a limit.
 """
 
 from bisect import bisect_right
@@ -24,7 +24,7 @@ def is_admitted(limit: int, total: int, held: int, reserve: int | None = None) -
     """Return whether to admit a request that raises overall usage to `total`, from a client already using `held`.
 
     Above the limit, a client must leave at least as much of the reserve free as it already holds. The heaviest client
-    is therefore rejected first, and a few clients can't exhaust the reserve.
+    is therefore rejected first, which saves the rest of the reserve for lighter clients.
     """
     return total <= limit or total + held <= limit + (limit // RESERVE_SHARE if reserve is None else reserve)
 
@@ -56,8 +56,8 @@ class FairQueue(Generic[T]):
     """A queue that serves all clients at the same rate and preserves each client's order.
 
     The queue is FIFO until a backlog forms. From then until it is empty, items are ordered by the cumulative cost of
-    their client's earlier items (start-time fair queueing). A new client therefore waits for at most one item from each
-    other client, regardless of the backlog.
+    their client's earlier items (start-time fair queueing). A new client therefore normally waits for at most one item
+    from each other client, regardless of the backlog.
     """
 
     def __init__(self, claim_of: Callable[[T], tuple[Client, int]]) -> None:

@@ -65,8 +65,8 @@ LEVEL_OF_COUNTS: Final = 3
 """Compares on the number of keys in a range."""
 
 LEVEL_OF_ROUNDS: Final = 3
-"""Rounds (see `meteora.client.recipes.shared_rounds`). They need no format change, but clients use the level to detect
-that all members support them.
+"""Group commit for shared state (`meteora.client.recipes.shared_rounds`). It needs no format change, but clients use
+the level to detect that all members support it.
 """
 
 LEVEL_OF_UNDO: Final = 3

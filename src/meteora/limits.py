@@ -1,4 +1,4 @@
-"""Key and value size limits. They are separate from `config`, so that client commands need not import it."""
+"""Key and value size limits. They are separate from `config`, so that they can be imported without it."""
 
 MAX_KEY_BYTES = 64 * 1024
 """Maximum key size in bytes. RocksDB keeps keys in its index blocks, which are in memory."""

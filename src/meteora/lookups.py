@@ -1,8 +1,8 @@
 """Asynchronous DNS lookups that do not block each other.
 
 A lookup can't be cancelled, and takes many seconds if no name server responds. uvloop runs only two at a time, so
-retries for one lost peer would delay all other names. Here each lookup gets its own thread, and concurrent callers with
-the same query share it. The threads are daemons, so they don't delay shutdown.
+retries for one unreachable peer would delay all other names. Here each lookup gets its own thread, and concurrent
+callers with the same query share it. The threads are daemons, so they don't delay shutdown.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 _T = TypeVar("_T")
 
 MAX_LOOKUPS: Final = 256
-"""Maximum number of distinct concurrent lookups. The names come from members and from accepted certificates."""
+"""Maximum number of distinct concurrent lookups. Each needs a thread."""
 
 _running: Final[dict[object, Future[Any]]] = {}
 

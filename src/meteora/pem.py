@@ -87,7 +87,7 @@ def read_pem(path: Path, option: str = "") -> PemFile:
 
 
 def certificates_in(file: PemFile) -> "list[x509.Certificate]":
-    """Return the certificates in a file. Raises `ConfigurationError` if there is none that can be read."""
+    """Return the certificates in a file. Raises `ConfigurationError` if there are none or one is malformed."""
     # This import takes longer than a typical command, and only TLS needs it.
     from cryptography import x509  # noqa: PLC0415
 
@@ -120,7 +120,7 @@ def load_pair(context: ssl.SSLContext, cert: PemFile, key: PemFile) -> None:
 
 
 def why_not_for_grpc(certificate: "x509.Certificate") -> str | None:
-    """Return why gRPC's C library can't use a certificate, or None if it can.
+    """Return why gRPC's C library can't use a certificate's key type, or None if it can.
 
     The Python, C++, Ruby and PHP clients use that library. Go and Java support more key types.
     """

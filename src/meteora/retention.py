@@ -11,7 +11,7 @@ UNTIL_COMPACT: Final = "until-compact"
 
 
 class Retention(NamedTuple):
-    """History retention as a duration or a revision count. If both are 0, history is kept until a client compacts."""
+    """History retention as a duration or a revision count. Both are 0 for `until-compact`."""
 
     seconds: float = 0.0
     revisions: int = 0

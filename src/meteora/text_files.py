@@ -71,7 +71,10 @@ def _open_nonblocking(path: str, flags: int) -> int:
 if sys.platform != "win32":
 
     def _head_of_pipe(path: Path, descriptor: int) -> bytes:
-        """Wait for the writer of a pipe, and return what it has written so far."""
+        """Wait up to `PIPE_SECONDS` for data in a pipe, and return the first bytes, if any.
+
+        Raises `ConfigurationError` if no writer has opened the pipe by then.
+        """
         pipe = select.poll()
         pipe.register(descriptor, select.POLLIN)
         poll_events = pipe.poll(PIPE_SECONDS * 1000)

@@ -36,7 +36,7 @@ _BUILD = "compiled" if find_spec("meteora.compiled__mypyc") else "pure Python"
 """Build type for --version. Only wheels compiled by `tools/compile_modules.py` contain the mypyc library."""
 
 _NODE_MODULES = frozenset({"rocksdict", "uvloop", "fcntl", "resource"})
-"""Modules that only a node needs and that some Python installations lack."""
+"""Modules that are needed to run a node or open its data, and that some Python installations lack."""
 
 _EXAMPLES = examples(
     "meteora start                 run a single node",

@@ -180,7 +180,10 @@ def restore(
 
 
 def is_from_etcd(source: BufferedReader) -> bool:
-    """Return whether a file starts like an etcd database, with page id 0. A pipe may expose only one byte."""
+    """Return whether a file starts like an etcd database, whose first page has id 0.
+
+    Only the first byte is checked, because peeking at a pipe may return no more.
+    """
     return source.peek(1)[:1] == b"\x00"
 
 
@@ -320,7 +323,7 @@ def _summary(read: "Read") -> _Summary:
 
 @contextmanager
 def opened_backup(file: Path) -> Iterator[tuple[BufferedReader, int]]:
-    """Open a backup and yield it with its size in bytes (0 if unknown). Add the file name to errors."""
+    """Yield an open backup and its size in bytes (0 if unknown). Add the file name to read errors."""
     try:
         if str(file) == "-":
             yield _reject_compressed(cast(BufferedReader, standard_input())), 0

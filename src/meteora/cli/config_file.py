@@ -68,9 +68,9 @@ class ConfigFile:
 
 
 def read_config_file(path: Path) -> ConfigFile:
-    """Read a file, and find all errors in it.
+    """Read a configuration file, and collect an error for each unknown key or invalid value.
 
-    Raise `ConfigurationError` if it can't be read at all, or is not TOML.
+    Raise `ConfigurationError` if the file can't be read, or is not TOML.
     """
     text = read_text(path, MAX_FILE_BYTES)
     try:

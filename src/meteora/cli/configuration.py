@@ -101,7 +101,7 @@ def _problems(context: click.Context) -> list[str]:
 
 
 def _value(config: NodeConfig, setting: Setting) -> Any:
-    """Return the value of a setting; None for an id that the cluster chooses."""
+    """Return the value of a setting, or None for a node id that the cluster assigns."""
     return None if (setting.field, config.node_id) == ("node_id", ANY_NODE_ID) else getattr(config, setting.field)
 
 

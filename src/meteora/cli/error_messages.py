@@ -23,7 +23,7 @@ def words_of(error: click.UsageError) -> str:
 
 
 def with_options(message: str) -> str:
-    """Add the relevant option after each known phrase in a client error, and recovery advice for quorum loss."""
+    """Add the relevant option after each known phrase in a client error, and advice for possible quorum loss."""
     if "meteora.client" not in sys.modules:
         return message
     from meteora.client.core.retry import MAJORITY_RUNS  # noqa: PLC0415  only needed if the client is loaded

@@ -6,7 +6,7 @@ from meteora.errors import ConfigurationError, MeteoraError, NotApplied, Outcome
 
 SUCCESS: Final = 0
 FAILED: Final = 1
-"""No such key or member, the request was rejected, or the node could not start or continue."""
+"""Any failure without a status of its own, such as a missing key, a rejected request or a node that can't start."""
 USAGE: Final = 2
 UNAVAILABLE: Final = 3
 """No node served the request in time, or the outcome of a write is unknown."""

@@ -244,7 +244,7 @@ class Puts:
         self._next_number = 1
         self._has_asked = False
         self.done_lines = 0
-        """Number of lines imported so far."""
+        """Number of non-blank lines in the batches that are known to be imported."""
 
     async def begin(self, lines: Sequence[bytes]) -> None:
         """Start importing the next batch of lines. May also raise an error from an earlier batch."""
@@ -270,7 +270,7 @@ class Puts:
 
     def _extend_timeout(self, size_bytes: int) -> None:
         """Extend the user's timeout by the transfer time on a slow link, since the user can't set the batch size."""
-        # Change the timeout rarely, because only puts with equal timeouts share a message.
+        # Change the timeout rarely, because only puts with nearly equal timeouts share a message.
         seconds = self._timeout_seconds + int(transfer_seconds(size_bytes))
         self._calls.timeout_seconds = max(self._calls.timeout_seconds, seconds)
 
@@ -298,7 +298,7 @@ class Puts:
         self.done_lines += first.lines
 
     async def _put(self, pairs: Mapping[bytes, tuple[int, bytes]]) -> None:
-        """Put all pairs concurrently. Raise the first failed line's error, with the line number if a request failed."""
+        """Put all pairs concurrently. Raise the first failed pair's error, with its line for a `RequestError`."""
         puts = (self._client.put(key, value) for key, (_, value) in pairs.items())
         results = await asyncio.gather(*puts, return_exceptions=True)
         for (number, _), result in zip(pairs.values(), results, strict=True):

@@ -179,7 +179,7 @@ def _undo_by_key(client: "Client", plan: "UndoPlan", archived: "ArchiveUndo | No
 def _plan_by_archive(
     client: "Client", archive: str, prefix: bytes | None, moment: int | str | None
 ) -> tuple["UndoPlan", "ArchiveUndo"]:
-    """Return the plan for a prefix and a point in time, or a single revision, and the `ArchiveUndo` to apply it."""
+    """Plan to revert a prefix to `moment`, or to undo one revision. Return the plan and its `ArchiveUndo`."""
     from meteora.archive.location import location_of  # noqa: PLC0415  slow import
     from meteora.archive.undo import ArchiveUndo  # noqa: PLC0415  slow import
 

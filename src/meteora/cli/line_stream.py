@@ -32,7 +32,7 @@ class LineStream:
     async def batches(self, max_lines: int) -> AsyncIterator[list[bytes]]:
         """Yield all lines as they arrive, up to `max_lines` at a time.
 
-        Raise `ConfigurationError` for a stream that can't be read, or is not text.
+        Raise `ConfigurationError` if the stream can't be read, has a NUL byte, or has a line that is too long.
         """
         async for lines in self._whole_lines():
             for begin in range(0, len(lines), max_lines):

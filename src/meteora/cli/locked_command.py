@@ -20,8 +20,8 @@ from meteora.cli import supervisor
 from meteora.client import AsyncClient, AsyncLock, LockLost
 
 KILL_SHARE: Final = 0.05
-"""Grace period between SIGTERM and SIGKILL after a lock is lost, as a fraction of its TTL. This is half of the time
-left before the lease can expire.
+"""Grace period between SIGTERM and SIGKILL after a lock is lost, as a fraction of its TTL. If renewals have failed,
+this is half of the time left before the lease can expire.
 """
 
 REPEAT_SECONDS: Final = 0.25
@@ -42,7 +42,10 @@ class LockedCommand:
         self._is_running = False
 
     async def until_signalled(self, client: AsyncClient, work: Coroutine[Any, Any, int]) -> int:
-        """Return the exit status from `work`, which takes the lock and calls `run`. Signals cancel it."""
+        """Return the exit status from `work`, which takes the lock and calls `run`.
+
+        A termination signal cancels `work`, unless it comes from the keyboard while the command is running.
+        """
         task = asyncio.create_task(work)
         stops: list[int] = []
         typed: set[int] = set()
@@ -88,7 +91,11 @@ class LockedCommand:
 
 
 async def _supervise(words: Sequence[str], lock: AsyncLock) -> str:
-    """Run a supervisor and return its report. One cancellation stops the command gracefully; a second kills it."""
+    """Run a supervisor and return its report.
+
+    A first cancellation stops the command gracefully while the lock is held. The supervisor treats a second one as loss
+    of the lock.
+    """
     grace_seconds = lock.lease.ttl_seconds * KILL_SHARE
     channel, other_end = socket.socketpair()
     with channel:
@@ -145,8 +152,8 @@ def _report_of(process: subprocess.Popen[bytes], channel: socket.socket, others:
 def _receiving_signals(receive: Callable[[int, bool], object]) -> Iterator[None]:
     """Call `receive` on the loop with each termination signal and whether it came from the keyboard.
 
-    Ignored signals stay ignored. Only `sigwaitinfo` reports the sender, and it requires the signals to be blocked in
-    all threads. Call this before starting any other thread.
+    Ignored signals stay ignored. The sender is known only on Linux, through `sigwaitinfo`, which requires the signals
+    to be blocked in all threads. Call this before starting any other thread.
     """
     loop = asyncio.get_running_loop()
     stopping = (signal.SIGTERM, signal.SIGHUP, *supervisor.KEYBOARD)

@@ -40,10 +40,10 @@ class _NodeOption(EnvironmentOption):
 
 
 def is_service_link(variable: str, environment: Mapping[str, str]) -> bool:
-    """Return whether `variable` is a Kubernetes service link.
+    """Return whether `variable` is a Kubernetes service link with a URL as its value, such as `tcp://10.0.0.1:7000`.
 
-    For a service `meteora-raft`, all pods in its namespace get METEORA_RAFT_SERVICE_HOST, METEORA_RAFT_PORT and others.
-    Such a value is never a valid port number, so a user's own setting is never ignored.
+    For a service `meteora-raft`, pods in its namespace get METEORA_RAFT_SERVICE_HOST, METEORA_RAFT_PORT and others. A
+    URL is not a valid port number, so a valid port setting is never ignored.
     """
     service, is_port, _ = variable.rpartition("_PORT")
     return bool(

@@ -7,13 +7,16 @@ from typing import Final
 import click
 
 _OF_ETCD: Final = ("--data-dir", "--debug", "--discovery", "--peer-client-cert-auth", "--pre-vote")
-"""etcd flags that, with a single dash, would be parsed as -d or -p followed by a value."""
+"""Common etcd flags that, with a single dash, would be parsed as -d or -p followed by a value."""
 
 _ONE_DASH: Final = re.compile(r"-([a-z][a-z0-9_-]*)(=|$)")
 
 
 def reject_one_dash(context: click.Context, arguments: Sequence[str]) -> None:
-    """Raise `UsageError` for a single-dash long option of the command or a subcommand. Skip option values."""
+    """Raise `UsageError` for a single-dash long option of the command or a subcommand.
+
+    Option values and the arguments of `meteora etcd` are not checked.
+    """
     command = context.command
     if command.name == "etcd":
         return

@@ -1,7 +1,7 @@
 """Command output: bytes, lines and tables on stdout, and a progress bar.
 
-Only `write_output` passes control characters to a terminal. Keys and values go through `meteora.escapes` first. With -o
-json, stdout carries only JSON objects, and other text goes to stderr.
+`write_output` writes raw bytes. The other writers escape control characters with `meteora.escapes` or as JSON. With -o
+json, results go to stdout as JSON objects, and other text goes to stderr.
 """
 
 import os

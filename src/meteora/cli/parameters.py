@@ -24,7 +24,7 @@ class EnvironmentOption(click.Option):
 
 
 class _Text(click.types.StringParamType):
-    """UTF-8 text, such as a name or an address. Keys and values are bytes and do not use this type."""
+    """UTF-8 text, such as a name or an address. Arguments that may be arbitrary bytes do not use this type."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> str:
         """Return the text, or fail if it is not valid UTF-8."""
@@ -37,11 +37,11 @@ class _Text(click.types.StringParamType):
 
 
 TEXT: Final = _Text()
-"""Parameter type for text that is sent to a node."""
+"""Parameter type for text that must be valid UTF-8."""
 
 
 class Switch(click.types.BoolParamType):
-    """A boolean flag whose environment variable must be true or false."""
+    """A boolean flag with a short error message for an invalid value."""
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> bool:
         """Return the value. Click's own error would list every word that it accepts."""

@@ -33,7 +33,7 @@ def password_of(username: str, file: Path | None) -> str:
 
 
 def passwords_of(username: str, file: Path | None) -> Sequence[str]:
-    """Return the login password, followed by the variant that release 0.2.0 would have read, if different.
+    """Return the login password, possibly followed by the variant that release 0.2.0 would have read.
 
     That release kept a byte order mark and a variable's trailing newline, so passwords set with it may include them.
     """

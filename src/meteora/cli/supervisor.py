@@ -31,7 +31,7 @@ KEYBOARD: Final = (signal.SIGINT, signal.SIGQUIT)
 """Signals that a terminal sends to the whole process group."""
 
 CHECK_SECONDS: Final = 0.25
-"""Seconds between clock checks. Poll timeouts do not advance while the machine is suspended."""
+"""Maximum seconds between clock checks. Poll timeouts do not advance while the machine is suspended."""
 
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
@@ -43,7 +43,7 @@ def now() -> float:
 
 
 def adopt_orphans(*, is_on: bool) -> None:
-    """Set whether this process is a subreaper, which adopts orphaned descendants."""
+    """Set whether this process is a subreaper, which adopts orphaned descendants. This works only on Linux."""
     _prctl(_PR_SET_CHILD_SUBREAPER, is_on)
 
 
@@ -68,7 +68,7 @@ def descendants(without: Collection[int] = ()) -> dict[int, list[bytes]]:
 
 
 def halt_descendants(number: int, without: Collection[int] = ()) -> list[int]:
-    """Send SIGSTOP or SIGKILL to all descendants, including any that start during this call. Return their pids.
+    """Send SIGSTOP or SIGKILL to the descendants, including new ones. Return the pids that were signalled.
 
     Skip the children listed in `without` and their descendants.
     """
@@ -147,7 +147,7 @@ class _Supervisor:
         _send([self._command.pid], *missed)
 
     def _end_all(self) -> None:
-        """Send SIGTERM, then SIGKILL at the deadline. Return once all processes have exited."""
+        """Send SIGTERM if time remains, then SIGKILL at the deadline. Return once all processes have exited."""
         number = -(self._command.returncode or 0)
         if number in KEYBOARD:
             # Foreground processes got the same signal and may be cleaning up. Daemons and background jobs did not.

@@ -63,9 +63,11 @@ class Entry(NamedTuple):
     """The key as written, prefixed with its section."""
     value: object
     flag: str | None
-    """The corresponding flag, or None if etcd does not know the key."""
+    """The corresponding flag, or None if the key is not recognized in its position."""
     place: str = ""
-    """The correct location of a misplaced key, otherwise empty. etcd silently ignores misplaced keys."""
+    """The correct location of a key that is recognized as misplaced, otherwise empty. etcd silently ignores misplaced
+    keys.
+    """
 
 
 def entries(document: object) -> Iterator[Entry]:
@@ -112,7 +114,7 @@ def _discovery_entries(name: str, section: Mapping[str, object]) -> Iterator[Ent
 
 
 def _is_set(value: object) -> bool:
-    """Return whether a value differs from Go's zero value, which config generators write for unset fields."""
+    """Return whether a value differs from the defaults that config generators write: Go's zero value or `{"*"}`."""
     if isinstance(value, dict):
         # Go serializes a set as keys with empty mappings.
         return any(each == {} or bool(each) for each in value.values()) and value.keys() != {"*"}

@@ -10,8 +10,8 @@ from typing import Final, NamedTuple
 CONFIG_FILE: Final = "config-file"
 
 WAL_DIRECTORY: Final = "wal-dir"
-"""Location of etcd's WAL, which an in-place migration reads and fences off. A node keeps its own log in the data
-directory.
+"""The flag for the location of etcd's WAL, which an in-place migration reads and fences off. A node keeps its own log
+in the data directory.
 """
 
 FEATURE_GATES: Final = "feature-gates"
@@ -198,7 +198,8 @@ FLAGS: Final = frozenset({CONFIG_FILE, *WITHOUT_SETTING, *AS_GIVEN, *CONVERTED, 
 def flag_named(name: str) -> str | None:
     """Return the flag for a name, ignoring an `experimental-` prefix, or None if the name is unknown.
 
-    The prefix is invalid on certificate and listener flags: etcd never had it there, and ignores such variables.
+    The prefix is invalid on the `CLIENT_TLS`, `PEER_TLS` and `listen-*` flags: etcd never had it there, and ignores
+    such variables.
     """
     flag = name.removeprefix("experimental-")
     is_stable = flag in (*CLIENT_TLS, *PEER_TLS) or flag.startswith("listen-")

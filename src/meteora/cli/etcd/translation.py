@@ -129,7 +129,7 @@ def _ensure_none_refused(flags: Flags) -> None:
 
 
 def _differences(flags: Flags) -> Iterator[str]:
-    """Yield a warning for each flag that behaves differently than in etcd."""
+    """Yield warnings about JWTs, --wal-dir, feature gates, log outputs and limits that differ from etcd."""
     if _jwt_options(flags):
         yield "--auth-token selects JWTs, but this node issues its own tokens, valid for the ttl after their last use"
     if WAL_DIRECTORY in flags:
