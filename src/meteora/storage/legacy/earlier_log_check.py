@@ -71,7 +71,7 @@ class _Check:
         elif key == STATE_DIRECTORY_KEY:
             self._found.state_directory = decode_state_directory(record) or ""
         elif key != LOG_STATE_KEY:
-            raise MalformedRecord("no release writes this key")
+            raise MalformedRecord("unknown record key")
 
     def _take_entry(self, index: int, record: bytes) -> None:
         found = self._found
