@@ -1,8 +1,8 @@
 """Raft as a pure state machine: events in, one `Ready` out.
 
-This package imports only its own modules and plain data from the standard library: no clock, no randomness, no sockets,
-no threads. It follows Ongaro's thesis and, where the thesis leaves a choice, etcd-io/raft. Read `raw_node` for the
-interface, `core` for the rules, then `follower`, `candidate` and `leader`.
+This package imports no other Meteora package, and no clock, randomness, sockets or threads. It follows Ongaro's thesis
+and, where the thesis leaves a choice, mostly etcd-io/raft. Read `raw_node` for the interface, `core` for the rules,
+then `follower`, `candidate` and `leader`.
 """
 
 from meteora.raft.core import Settings

@@ -22,7 +22,7 @@ class Candidate:
         return "pre-candidate" if self.is_pre_vote else "candidate"
 
     def request_votes(self, context: bytes) -> None:
-        """Request votes from all voters. This node's own vote counts only once it is durable."""
+        """Request votes or pre-votes from all voters. This node's own vote counts only once it is durable."""
         raft = self._raft
         if self.is_pre_vote:
             kind, answer, term = MessageKind.PRE_VOTE, MessageKind.PRE_VOTE_RESPONSE, raft.term + 1
@@ -52,7 +52,7 @@ class Candidate:
         """Do nothing: an applied entry does not affect an election."""
 
     def step(self, message: Message) -> None:
-        """Process a message of the current term, or without a term."""
+        """Process a message that has passed the term checks in `Raft.step`."""
         match message.kind:
             case MessageKind.PRE_VOTE_RESPONSE if self.is_pre_vote:
                 self._count(message)
@@ -70,7 +70,7 @@ class Candidate:
                 pass  # Late responses, and requests that need a leader.
 
     def _count(self, message: Message) -> None:
-        # A vote is final, so a second response from the same voter is a duplicate.
+        # Only the first response from each voter counts.
         self.votes.setdefault(message.sender, not message.reject)
         match self._raft.configuration.vote_result(self.votes):
             case VoteResult.WON if self.is_pre_vote:

@@ -50,27 +50,28 @@ _new: Final = tuple.__new__
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """Settings of the core, the same on all members."""
+    """Settings of the core. They should be the same on all members."""
 
     election_ticks: int = 10
-    """Minimum ticks without a leader's message before a follower campaigns. Randomized up to twice this value."""
+    """Minimum election timeout in ticks. The actual timeout is random, and less than twice this value."""
     heartbeat_ticks: int = 1
     max_append_bytes: int = 1 << 20
-    """Maximum bytes of entries per message: enough to saturate a link, but quick to encode."""
+    """Bytes of entries per append: enough to saturate a link, but quick to encode. A single entry may exceed it."""
     max_inflight_messages: int = 256
     max_inflight_bytes: int = 16 << 20
-    """Maximum bytes of unacknowledged appends in flight to one peer."""
+    """Bytes of unacknowledged entries at which the leader stops sending more to a peer."""
     max_uncommitted_bytes: int = 64 << 20
-    """Bytes of uncommitted entries above which the leader drops proposals."""
+    """Limit on uncommitted bytes. A proposal that would exceed it is dropped, unless no bytes are pending."""
     max_apply_bytes: int = 4 << 20
-    """Maximum bytes of committed entries per `Ready`. Applying them must not delay heartbeats."""
+    """Bytes of committed entries per `Ready`, so that applying doesn't delay heartbeats. One entry may exceed it."""
     lease_reads: bool = False
     """Whether a leader skips the ReadIndex round if a quorum has responded within half an election timeout.
 
     Reads are then linearizable only if clock drift is bounded: while any member ticks `election_ticks // 2` times, no
     other may tick `election_ticks - 1` times. A node that was stopped, suspended or starved of CPU must deliver all
     missed ticks before it requests a read. Enable this on all members, because members without it don't count toward a
-    lease. With it, a member ignores candidates for an election timeout after a restart or a message from a leader.
+    lease. With it, a member ignores candidates for an election timeout after a restart or a message from a leader,
+    except in a leadership transfer.
     """
 
     def __post_init__(self) -> None:
@@ -118,7 +119,7 @@ class Raft:
         """Ticks since the election timer was last reset. On a leader, ticks since the last quorum check."""
         # This node may have received a leader's message just before it restarted.
         self.silence_ticks = 0 if hard_state.term else settings.election_ticks
-        """Ticks since the last message from any leader. Term and role changes don't reset it."""
+        """Ticks since this node last accepted a leader's message. Term and role changes don't reset it."""
         self.election_timeout_ticks = 0
         self._random_below = random_below
         self.role: Follower | Candidate | Leader = Follower(self)
@@ -314,7 +315,7 @@ class Raft:
     # Applying
 
     def settled_to(self, committed: int) -> None:
-        """Record that commit index `committed` is durable, so the leader may announce membership changes up to it."""
+        """Record that commit index `committed` is durable. A leader then broadcasts any commit it was withholding."""
         if self.log.settle(committed) and isinstance(self.role, Leader):
             self.role.replication.broadcast_append()
 

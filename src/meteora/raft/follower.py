@@ -22,7 +22,7 @@ class Follower:
         return f"follower of n{self._raft.leader_id}" if self._raft.leader_id else "follower"
 
     def tick(self) -> None:
-        """Forget a leader that was silent for an election timeout, and campaign."""
+        """After an election timeout without a message from the leader, forget the leader and campaign if eligible."""
         raft = self._raft
         self._timeout_now_ticks = max(0, self._timeout_now_ticks - 1)
         if raft.election_elapsed_ticks < raft.election_timeout_ticks:
@@ -42,13 +42,13 @@ class Follower:
             raft.campaign(pre_vote=False, context=TRANSFER)
 
     def forget_leader(self) -> None:
-        """Forget the leader without resetting the election timer."""
+        """Forget the leader without resetting the election timer. Do nothing if lease reads are enabled."""
         # A leader's lease depends on its followers remembering it.
         if not self._raft.settings.lease_reads:
             self._raft.leader_id = 0
 
     def step(self, message: Message) -> None:
-        """Process a message of the current term, or without a term."""
+        """Process a message that has passed the term checks in `Raft.step`."""
         match message.kind:
             case MessageKind.APPEND:
                 self.follow(message.sender)
@@ -88,7 +88,7 @@ class Follower:
     def _forward(self, message: Message) -> None:
         raft = self._raft
         if message.sender != raft.node_id:
-            return  # Forward only once, or two nodes could bounce the message forever. The sender retries.
+            return  # Forward only once, or two nodes could bounce the message forever.
         if raft.leader_id:
             raft.messages.append(message._replace(receiver=raft.leader_id))
         elif message.kind is MessageKind.PROPOSE:

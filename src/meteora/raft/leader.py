@@ -99,13 +99,13 @@ class Leader:
 
     @property
     def heard(self) -> frozenset[int]:
-        """This node and the members that have responded within the last one to two election timeouts."""
+        """This node and the members that responded or were added within the last one to two election timeouts."""
         active = {peer for peer, progress in self.progress.items() if progress.recent_active or progress.was_active}
         return frozenset(active | {self._raft.node_id})
 
     @property
     def responsive(self) -> frozenset[int]:
-        """The members currently responding to heartbeats. Unlike `heard`, it drops a stopped peer within ticks."""
+        """The members that have responded within the last heartbeat interval plus `RESPONSE_TICKS`."""
         return frozenset({peer for peer, progress in self.progress.items() if progress.responsive_ticks})
 
     def _note_answer(self, progress: Progress) -> None:
@@ -116,7 +116,7 @@ class Leader:
     # Messages
 
     def step(self, message: Message) -> None:
-        """Process a message of the current term, or without a term."""
+        """Process a message that has passed the term checks in `Raft.step`."""
         match message.kind:
             case MessageKind.PROPOSE:
                 self.propose(message.entries)
@@ -254,7 +254,10 @@ class Leader:
     # Committing
 
     def _commit(self) -> bool:
-        """Commit up to the quorum's index if it is from this term (paper 5.4.2). Return whether to announce it."""
+        """Commit up to the quorum's index if it is from this term (paper 5.4.2).
+
+        Return whether the commit index to send to followers has advanced.
+        """
         raft = self._raft
         index = raft.configuration.committed({peer: progress.match for peer, progress in self.progress.items()})
         if index <= raft.log.committed or raft.log.term(index) != raft.term:
@@ -292,7 +295,7 @@ class Leader:
         return request.term == raft.term and raft.configuration.has_majority({raft.node_id, request.sender})
 
     def _send_read_heartbeats(self) -> None:
-        """Send the newest round's heartbeats if reads are pending. Learners can't confirm reads, so skip them."""
+        """Send the newest ReadIndex round's heartbeats to the other voters if reads are pending."""
         if len(self._reads):
             self._send_heartbeats(self._raft.configuration.all_voters, self._reads.context)
 

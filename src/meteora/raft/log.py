@@ -29,12 +29,12 @@ _ALL_BYTES = 1 << 62
 
 
 def never(_entry: Entry) -> bool:
-    """Select no entry."""
+    """Return False for every entry. This is the default for `must_settle`."""
     return False
 
 
 class Log:
-    """Durable and unstable entries as one sequence, with Raft's indexes into it."""
+    """Durable and unstable entries as one sequence, with the commit and applied indexes."""
 
     def __init__(
         self, reader: LogReader, *, committed: int, applied: int, must_settle: Callable[[Entry], bool] = never
@@ -70,12 +70,12 @@ class Log:
 
     @property
     def first_index(self) -> int:
-        """The oldest index that can be read."""
+        """The first index that is not compacted. In an empty log, this is `last_index` + 1."""
         return self._reader.first_index() if self._snapshot is None else self._snapshot.index + 1
 
     @property
     def stable_index(self) -> int:
-        """The last index that is locally durable."""
+        """The last index that is locally durable, or the index of a pending snapshot."""
         return self._offset - 1
 
     @property
@@ -99,7 +99,10 @@ class Log:
         return self.first_index - 1 <= index <= self.last_index and self.term(index) == term
 
     def lacks(self, index: int, term: int) -> bool:
-        """Return whether this log ends before `index`, or is known to have another term there. Term 0 is any term."""
+        """Return whether this log ends before `index`, or is known to have another term there.
+
+        If `term` is 0, only the index is checked.
+        """
         return index > self.last_index or (term != 0 and index >= self.first_index - 1 and self.term(index) != term)
 
     def is_up_to_date(self, index: int, term: int) -> bool:
@@ -240,7 +243,7 @@ class Log:
 
     @property
     def settled(self) -> int:
-        """The last committed index that may be applied and announced.
+        """The highest committed index that may be applied, or sent to followers as the commit index.
 
         It stays below a membership change or `must_settle` command until the persisted commit index covers that entry.
         Configurations take effect when applied, so a node that forgot a member's removal in a crash could otherwise

@@ -13,9 +13,9 @@ class LogReader(Protocol):
     """
 
     def first_index(self) -> int:
-        """Return the index of the oldest entry, or of the next one in an empty log; 1 before the first compaction.
+        """Return the index of the oldest entry, or of the next one in an empty log. A new log starts at 1.
 
-        It can increase at any time, up to the applied index + 1, and never decreases.
+        It never decreases. Compaction can increase it at any time, up to the applied index + 1.
         """
         ...
 

@@ -153,7 +153,7 @@ def simple_change(configuration: Configuration, changes: Iterable[Change]) -> Co
 def enter_joint(configuration: Configuration, changes: Iterable[Change], *, auto_leave: bool) -> Configuration:
     """Return the joint configuration in which both the old voters and the new ones must agree.
 
-    Raise `InvalidConfChange` if it is already joint, or has no voters.
+    Raise `InvalidConfChange` if `configuration` is already joint, or has no voters before or after the changes.
     """
     if configuration.is_joint:
         raise InvalidConfChange("the cluster is already in a joint configuration")

@@ -33,9 +33,11 @@ class MessageKind(IntEnum):
     PRE_VOTE_RESPONSE = 7
     """Like VOTE_RESPONSE. term: the requested term if granted, the voter's own if rejected."""
     HEARTBEAT = 8
-    """Leader to peer. commit: capped at the peer's match index; context: a ReadIndex round, a lease tick, or empty."""
+    """Leader to peer. commit: capped at the peer's match index; context: a ReadIndex round number, the leader's tick
+    count (for lease reads), or empty.
+    """
     HEARTBEAT_RESPONSE = 9
-    """Peer to leader. context: echoed from the heartbeat, except for a lease tick if lease reads are disabled."""
+    """Peer to leader. context: echoed from the heartbeat. A peer without lease reads doesn't echo a tick count."""
     READ_INDEX = 10
     """Follower to leader. context: the follower's id for its read (thesis 6.4); log_term: the follower's term, or 0."""
     READ_INDEX_RESPONSE = 11

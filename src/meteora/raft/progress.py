@@ -85,11 +85,11 @@ class Progress:
         self.state = ProgressState.PROBE
         self.inflights = inflights
         self.recent_active = recent_active
-        """Whether the peer has responded since the last quorum check."""
+        """Whether the peer has responded, or was added, since the last quorum check."""
         self.answers = 0
-        """Number of responses from the peer in this term."""
+        """Number of append and heartbeat responses from the peer in this term."""
         self.was_active = False
-        """Whether the peer responded between the last two quorum checks."""
+        """The value of `recent_active` at the last quorum check."""
         self.responsive_ticks = 0
         """Remaining ticks for which the peer counts as responsive. Reset to 0 when it is reported unreachable."""
         self.paused = False
@@ -114,7 +114,7 @@ class Progress:
         self._enter(ProgressState.REPLICATE, self.match + 1)
 
     def become_snapshot(self) -> None:
-        """Send no appends until the transfer of a snapshot has succeeded or failed."""
+        """Send no appends until the snapshot transfer ends, or the peer no longer needs the snapshot."""
         self._enter(ProgressState.SNAPSHOT, self.match + 1)
         self.snapshot_index = 0
 
@@ -164,7 +164,7 @@ class Progress:
     def rejected(self, index: int, probe_at: int) -> bool:
         """Record that the peer rejected an append after `index` and may match at `probe_at`.
 
-        Return False if the rejection is stale: it was reordered, or a newer message has superseded it.
+        Return False if the rejection is ignored, because it is stale or the peer is waiting for a snapshot.
         """
         if self.state is ProgressState.SNAPSHOT:
             return False

@@ -39,12 +39,12 @@ def majority_vote(voters: Collection[int], votes: Mapping[int, bool]) -> VoteRes
 
 
 def joint_committed(incoming: Collection[int], outgoing: Collection[int], matched: Mapping[int, int]) -> int:
-    """Return the highest index that a majority of each half has."""
+    """Return the highest index that majorities of both voter sets have reached."""
     return min(majority_committed(incoming, matched), majority_committed(outgoing, matched))
 
 
 def joint_vote(incoming: Collection[int], outgoing: Collection[int], votes: Mapping[int, bool]) -> VoteResult:
-    """Return WON if both halves grant the vote, and LOST if one rejects it."""
+    """Return WON if the vote is won in both voter sets, LOST if it is lost in either, and PENDING otherwise."""
     results = (majority_vote(incoming, votes), majority_vote(outgoing, votes))
     if VoteResult.LOST in results:
         return VoteResult.LOST

@@ -162,7 +162,7 @@ class RawNode:
         self._raft.step(Message(MessageKind.TRANSFER_LEADER, me, me, index=node_id))
 
     def campaign(self) -> None:
-        """Start an election without waiting for the timeout, unless this node is bound by a leader's lease."""
+        """Start an election now, if this node may campaign and no leader's lease may depend on it."""
         if not self._raft.is_bound_by_leader_lease:
             self._raft.campaign(pre_vote=True)
 
@@ -322,7 +322,10 @@ class RawNode:
         return self._raft.log.committed
 
     def committed_entries(self, low: int) -> Sequence[Entry]:
-        """Return a batch of committed entries starting at the unapplied index `low`. Empty if it isn't in memory."""
+        """Return a batch of committed entries starting at the unapplied index `low`.
+
+        The batch is empty if that entry is uncommitted or not in memory, or if a snapshot is waiting to be installed.
+        """
         log = self._raft.log
         if log.is_restoring or low > log.committed:
             return ()
@@ -364,18 +367,18 @@ class RawNode:
 
     @property
     def heard(self) -> frozenset[int]:
-        """The members that were active within the last one to two election timeouts. Empty on a non-leader."""
+        """This node and the members active or added in the last one to two election timeouts. Empty on a non-leader."""
         return self._raft.role.heard if isinstance(self._raft.role, Leader) else frozenset()
 
     @property
     def answers(self) -> dict[int, int]:
-        """The number of responses from each member in this term. Empty on a non-leader."""
+        """The number of append and heartbeat responses from each member in this term. Empty on a non-leader."""
         role = self._raft.role
         return {peer: each.answers for peer, each in role.progress.items()} if isinstance(role, Leader) else {}
 
     @property
     def responsive(self) -> frozenset[int]:
-        """The members currently responding to heartbeats. Empty on a non-leader."""
+        """The members that have responded within the last few ticks. Empty on a non-leader."""
         return self._raft.role.responsive if isinstance(self._raft.role, Leader) else frozenset()
 
     @property

@@ -39,9 +39,9 @@ class ReadRequest(NamedTuple):
 class PendingReads:
     """The reads waiting for a heartbeat round, in arrival order.
 
-    Each read starts a round, whose heartbeats carry the round number. The leader never reuses a number, so a late
-    heartbeat response cannot confirm a newer read, whatever contexts the readers use. A retried read keeps its original
-    round and index.
+    Each read starts a round, whose heartbeats carry the round number. The leader never reuses a number within its term,
+    so a late heartbeat response cannot confirm a newer read, whatever contexts the readers use. A read that is retried
+    while it waits keeps its original round and index.
     """
 
     def __init__(self) -> None:
@@ -59,7 +59,7 @@ class PendingReads:
         return str(self._round).encode()
 
     def add(self, request: ReadRequest, index: int) -> None:
-        """Add a read, and begin a round. A repeated read changes nothing: its first index is still valid."""
+        """Add a read, and start a heartbeat round. If the read is already waiting, keep its round and index."""
         if request not in self._waiting:
             self._round += 1
             self._waiting[request] = (self._round, index)
@@ -94,7 +94,7 @@ class LeaderLease:
         self._now = length_ticks
         """The current tick. It starts at the lease length, so that the voters' default of 0 has already expired."""
         self._promised: dict[int, int] = {}
-        """For each voter, the tick at which its latest acknowledged heartbeat was sent."""
+        """For each peer, the tick at which its latest acknowledged lease heartbeat was sent."""
         self._is_void = False
 
     @property

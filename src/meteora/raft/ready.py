@@ -53,4 +53,5 @@ class Ready(NamedTuple):
     """Entries to read from disk, for `RawNode.fetched`."""
     snapshots_wanted: Sequence[int]
     """Peers that need a snapshot. Call `RawNode.snapshot_started` before sending one, and always
-    `RawNode.snapshot_finished`. Until then, these peers get only heartbeats."""
+    `RawNode.snapshot_finished`. Until then, these peers get no appends unless they catch up.
+    """

@@ -105,10 +105,10 @@ class Replication:
                 progress.become_replicate()
             case ProgressState.SNAPSHOT if progress.match + 1 >= self._raft.log.first_index:
                 progress.become_replicate()
-            # Otherwise the response is stale: it predates the snapshot.
+            # Otherwise, the peer still needs a snapshot.
 
     def handle_rejection(self, message: Message, progress: Progress) -> None:
-        """Probe an earlier index for the place where the logs match."""
+        """Handle a rejected append: unless the rejection is ignored, probe for the index at which the logs match."""
         probe_at = message.hint
         if message.log_term:
             # The hint includes the peer's term, so skip all of the leader's entries with higher terms at once.

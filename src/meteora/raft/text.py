@@ -46,7 +46,7 @@ def entry_text(entry: Entry) -> str:
 
 
 def message_text(message: Message) -> str:
-    """Return a message in one line, with only those fields that its kind has and that are set."""
+    """Format a message as one line, with the main fields for its kind."""
     head = f"n{message.sender}@{message.term} → n{message.receiver} {_kind(message.kind)}"
     parts = [head, *(_PARTS[message.kind](message) if message.kind in _PARTS else ())]
     if message.context:

@@ -164,14 +164,14 @@ class DataDirectory:
         return self._store(Identity(node_id=node_id, instance_id=instance_id))
 
     def discard_state(self) -> None:
-        """Durably delete the log and state of a node that belongs to no cluster. Raises `OSError`."""
+        """Durably delete the log and state of a node in no cluster. Raises `OSError` or `DataDirectoryError`."""
         ensure(self._identity is None or not self._identity.cluster_id, f"{self._path} belongs to a cluster member")
         for path in (*databases(self._path), *self._path.glob(UNFINISHED_RESTORE)):
             shutil.rmtree(path)
         self.end_catch_up()
 
     def discard_identity(self) -> None:
-        """Durably delete the log, the state and the identity. Raises `OSError`."""
+        """Durably delete the log, the state and the identity. Raises `OSError` or `DataDirectoryError`."""
         self.discard_state()
         (self._path / "identity").unlink(missing_ok=True)
         sync_directory(self._path)
@@ -201,7 +201,7 @@ class DataDirectory:
 
     @property
     def unconfirmed_members(self) -> set[int]:
-        """The instance ids of the unconfirmed members: the members of a state that awaits peer confirmation."""
+        """The instance ids of the members in this node's state, while no peer has confirmed that state's cluster."""
         return {int(each, 16) for each in re.findall(rb"witness ([0-9a-f]{16})", self._read_catching_up())}
 
     def begin_catch_up(self, *, replaces_replica: bool | None = None) -> None:
@@ -209,7 +209,7 @@ class DataDirectory:
         self._write_catching_up(_FORMER_ROLES[replaces_replica])
 
     def note_unconfirmed_members(self, instance_ids: Iterable[int]) -> None:
-        """Durably mark the node as a new member, and record the unconfirmed members of its state."""
+        """Durably mark the node as a new member, and record `unconfirmed_members`."""
         self._write_catching_up(b"".join(b"witness %016x\n" % each for each in sorted(instance_ids)))
 
     def _read_catching_up(self) -> bytes:
@@ -225,7 +225,7 @@ class DataDirectory:
             raise unusable(self._path, error) from error
 
     def end_catch_up(self) -> None:
-        """Durably record that the new member has caught up."""
+        """Durably remove the `catching-up` marker."""
         try:
             (self._path / _CATCHING_UP).unlink(missing_ok=True)
             sync_directory(self._path)
@@ -233,7 +233,7 @@ class DataDirectory:
             raise unusable(self._path, error) from error
 
     def note_identity_in_state(self) -> None:
-        """Record that the state on disk names this instance. If the write fails, the next start retries."""
+        """Record that the state on disk contains this instance id. If the write fails, the next start retries."""
         identity = self._known_identity()
         if was_identity_in_state(self._path, identity) or self.lock.is_lost():
             return
@@ -253,7 +253,7 @@ class DataDirectory:
         return self._update(diverged=how)
 
     def mark_claimed(self, error: str) -> Identity:
-        """Durably record that a peer associates this member with a different data directory."""
+        """Durably record a peer's evidence that this directory is a stale copy or has bootstrapped a second cluster."""
         return self._update(claimed=error)
 
     def note_other_cluster(self, addresses: Iterable[str]) -> Identity:
@@ -351,7 +351,7 @@ def _new_aside(root: Path, prefix: str, now: datetime) -> Path:
 
 
 def _release(lock: DirectoryLock) -> None:
-    """Hand any files created as root to the directory's owner, and release the lock."""
+    """Chown files created as root to the directory's owner, unless the lock is lost. Then release the lock."""
     if not lock.is_lost():
         give_to_owner(lock.root, lock.layout)
     lock.close()
@@ -363,7 +363,7 @@ def is_catching_up(path: Path) -> bool:
 
 
 def was_identity_in_state(path: Path, identity: Identity) -> bool:
-    """Return whether the marker file shows that the state on disk once named this instance."""
+    """Return whether the marker file shows that the state on disk once contained this instance id."""
     with suppress(OSError):
         return (path / _IN_STATE).read_bytes() == b"%d\n" % identity.instance_id
     return False

@@ -98,7 +98,7 @@ def two_stores_error(root: Path) -> DataDirectoryError:
 
 
 def refuse_unfinished_reset(lock: DirectoryLock) -> None:
-    """Raise `DataDirectoryError` if an etcd-style reset has left the store behind. May raise `OSError`."""
+    """Raise `DataDirectoryError` if member/ or member/wal was wiped but the store remains. May raise `OSError`."""
     root, own = lock.root, [each.name for each in member_files(lock.path)]
     if not own or etcd_files.has_guard_file(root) or etcd_files.has_etcd_data(root):
         return

@@ -1,7 +1,7 @@
 """The data directory lock: only one process uses a directory, and it writes only to the directory it locked.
 
-The process first opens the directory and its store, and locks the file `LOCK` in the store. It then accesses all files
-through those open directories (`meteora.storage.open_directory`).
+The process first opens the directory and its store, and locks the file `LOCK` in the store. Where /proc is available,
+it then accesses files through those open directories (`meteora.storage.open_directory`).
 """
 
 import errno

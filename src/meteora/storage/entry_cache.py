@@ -12,7 +12,7 @@ from meteora.raft.errors import ensure
 class EntryCache:
     """The entries from `first_index` to the end of the log, without a gap.
 
-    Invariant: `size_bytes` is above `limit_bytes` only while every entry here is above the released index.
+    Invariant: `size_bytes` exceeds `limit_bytes` only while every cached entry is above `released_index`.
     """
 
     __slots__ = ("_entries", "first_index", "limit_bytes", "released_index", "size_bytes")
@@ -59,7 +59,7 @@ class EntryCache:
             self._drop_oldest()
 
     def entries(self, low: int, high: int, max_bytes: int) -> Sequence[Entry]:
-        """Return the entries in [low, high), up to `max_bytes` but at least one. The range must be cached."""
+        """Return the cached entries in [low, high), up to `max_bytes`. The first entry may exceed that limit."""
         taken: list[Entry] = []
         size_bytes = 0
         for index in range(low, high):

@@ -80,7 +80,7 @@ def trace_of_etcd(root: Path, log_directory: Path | None, *, is_etcds: bool = Fa
         # `Path.glob` stops at an inaccessible directory, such as lost+found.
         return [Path(name) for each in patterns for name in sorted(glob(each, root_dir=directory, include_hidden=True))]  # noqa: PTH207
 
-    # A waiting node has created a new member/, so `mv member.bak member` puts the old one inside it.
+    # A node that waits for its data creates a new member/, so `mv member.bak member` puts the old one inside it.
     if marks := found(root, "METEORA", "*/METEORA", f"*/{MARK}", "member/*/METEORA"):
         return str(marks[0])
     if inside := found(root, "member/*/snap/db"):
@@ -117,7 +117,7 @@ def is_taken_over(root: Path) -> bool:
 def write_guard_file(root: Path, log_directory: Path | None, layout: str) -> None:
     """Durably create the guard file for `layout`, so that etcd can't start. `log_directory` is etcd's --wal-dir."""
     rename_guard_file(root, layout)
-    # The name in --wal-dir never changes, because `meteora downgrade` does not know that directory.
+    # The name in --wal-dir never changes, because `meteora downgrade` does not touch that directory.
     for directory, name in zip(
         _log_directories(root, log_directory), (GUARD_FILES[layout], GUARD_FILES[FLAT]), strict=False
     ):
@@ -172,7 +172,7 @@ def write_mark(root: Path) -> None:
 
 
 def set_stray_database_aside(root: Path) -> Path | None:
-    """Rename a stray etcd database in a marked directory. Return its new path, or None if nothing was renamed.
+    """Rename a stray etcd database in Meteora's member/. Return its new path, or None if nothing was renamed.
 
     When the guard file stops etcd, etcd leaves an empty database, which backup scripts would copy without an error.
     """

@@ -2,7 +2,7 @@
 
 The file is anonymous, so the OS frees it however the process exits. Small inputs need no file.
 
-Rule: no step holds the GIL for more than about a millisecond, so sorting doesn't stall a node's event loop.
+Rule: each step should hold the GIL for about a millisecond at most, so that sorting doesn't stall a node's event loop.
 """
 
 import os
@@ -23,10 +23,10 @@ RUN_BYTES: Final = 32 << 20
 """Bytes of entries buffered in memory before they spill to the file as a run."""
 
 BATCH_ENTRIES: Final = 4_096
-"""Entries that are sorted in one step."""
+"""Number of buffered entries that triggers an in-memory sort."""
 
 BLOCK_BYTES: Final = 32 << 10
-"""Bytes of a run that are written or read at a time. A merge holds one block of each run."""
+"""Target bytes of a run per read or write. A merge holds one block of each run."""
 
 SYNC_BYTES: Final = 1 << 20
 """Bytes between fsyncs when sharing a disk with a Raft log, whose fsyncs must not wait behind one large write."""

@@ -17,7 +17,7 @@ class FoundLog:
     state: LogState | None = None
     """The log's state, or None if it is unreadable."""
     state_directory: str = ""
-    """The name of the log's state directory; empty for the initial `kv`."""
+    """The name of the directory that holds the state machine's database; empty for the initial `kv`."""
     terms: dict[int, int] = field(default_factory=dict)
     """The term of each intact entry, by index."""
 

@@ -46,13 +46,13 @@ class Fsyncs:
         self._has_fallen_back = False
         self._has_written_directly = False
         self._logged_causes: set[str] = set()
-        """The reasons already logged for writing through the page cache."""
+        """The fallback causes that have already been logged."""
         self._loop: asyncio.AbstractEventLoop | None = None
         """The event loop that receives completions."""
         self._file: SegmentFile
         self._ended: Ended
         self._direct: tuple[int, bytes] | None = None
-        """Offset and data of the request in flight, or None if it is an fsync."""
+        """Offset and data of the latest AIO request, or None if it is an fsync."""
 
     def begin(self, ended: Ended, file: SegmentFile, offset: int, data: bytes) -> None:
         """Begin a durable write of whole blocks. All earlier writes to `file` must be durable.

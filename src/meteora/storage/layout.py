@@ -1,8 +1,8 @@
 """The file names in a data directory, and the location of its *store*, which holds all of a member's data.
 
-Under `meteora start` the data directory is the store: the *flat* layout. Under `meteora etcd` the store is
-member/store/, because etcd's runbooks copy, mount and replace member/: the *nested* layout. `etcd_files` describes the
-rest of member/, and `layout_migration` converts between the layouts. A store contains:
+In the *flat* layout, which `meteora start` creates, the data directory is the store. In the *nested* layout, which
+`meteora etcd` uses where possible, the store is member/store/, because etcd's runbooks copy, mount and replace member/.
+`etcd_files` describes the rest of member/, and `layout_migration` converts between the layouts. A store contains:
 
     LOCK                        held while a process uses the store (see `meteora.storage.directory_lock`)
     identity                    the member that owns the data (see `meteora.storage.identity`)
@@ -60,7 +60,7 @@ ALLOWED_NAMES: Final = re.compile(
 _CREATED_NAMES: Final = re.compile(
     rf"{MEMBER_FILE_NAMES.pattern}|LOCK|auto-tls|(has-)?member|(reset|etcd)-[0-9]{{8}}-[0-9-]+"
 )
-"""Names of the files and directories that a node or a command creates."""
+"""Names that `give_to_owner` chowns, because a node or a command creates them."""
 
 
 def layout_of(root: Path) -> str:
@@ -111,7 +111,7 @@ def contents(path: Path) -> list[Path]:
 
 
 def old_data_in(path: Path) -> str:
-    """Return the name of the last directory in which a runbook has set data aside; empty if there is none."""
+    """Return the name of the latest .before-* directory, in which runbooks keep old data, or "" if there is none."""
     return max((each.name for each in path.glob(".before-[0-9]*")), default="")
 
 

@@ -5,9 +5,9 @@ Each step is one durable rename, with both locations locked. After a crash, eith
 - The guard file has its nested name before any data moves in, and until all data has moved out. Releases 0.5.0 and
   0.6.0 mistake that file for etcd's log, and reject the directory. Without it, they would serve an empty cluster.
 - `identity` moves in last and out first, so a nested store with an identity is complete.
-- No rename overwrites anything, and no data is copied.
+- No rename overwrites any data, and no data is copied.
 
-`meteora restore` creates flat stores, so this migration is not only for old directories.
+`meteora restore` usually creates a flat store, so this migration is not only for old directories.
 """
 
 import errno

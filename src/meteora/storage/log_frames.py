@@ -72,7 +72,7 @@ class LogState(NamedTuple):
     hard_state: HardState = HardState()
     base: Base = Base()
     state_directory: str = ""
-    """The name of the log's state directory; empty for the initial `kv`."""
+    """The name of the directory that holds the state machine's database; empty for the initial `kv`."""
 
 
 class Link(NamedTuple):
@@ -155,7 +155,10 @@ def decode_frames(before: Link, segment: bytes) -> Iterator[tuple[int, Frame]]:
 
 
 def salvage_frames(before: Link, segment: bytes) -> Iterator[tuple[Link, Frame | None]]:
-    """Yield (link, frame) pairs, with None in place of a corrupt frame. Raises `Malformed`."""
+    """Yield (link, frame) pairs while frame numbers are consecutive. Raises `Malformed`.
+
+    The frame is None if it is truncated or fails its checksum.
+    """
     view = memoryview(segment)
     offset = BLOCK_BYTES
     while offset + HEADER_BYTES <= len(view):

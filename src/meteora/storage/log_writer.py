@@ -94,7 +94,7 @@ class LogWriter:
         self._start_preallocation()
 
     async def persist_base(self, base: Base, is_here: bool, state: HardState, state_directory: str | None) -> None:
-        """Persist a new base and hard state. If `base` is in the log (`is_here`), keep the entries after it."""
+        """Persist a new compaction point and hard state. If `base` is in the log (`is_here`), keep later entries."""
         self._refuse_after_failure()
         before = self._segments.state
         frame = before._replace(

@@ -22,7 +22,7 @@ Numbers = tuple[int, int, int]
 
 
 def read_promises(directory: Path) -> dict[int, Numbers]:
-    """Return each peer's promises by instance id, or an empty dict if the file is missing or corrupt."""
+    """Return each peer's acknowledged term and indexes by instance id. An unreadable file counts as empty."""
     with suppress(OSError, ValueError, TypeError, KeyError, AttributeError):
         fields = json.loads((directory / PROMISES).read_bytes())
         if fields.pop("checksum") == checksum_of(fields) and fields["format_version"] == _FORMAT_VERSION:
@@ -31,13 +31,13 @@ def read_promises(directory: Path) -> dict[int, Numbers]:
 
 
 def create_promises(directory: Path) -> None:
-    """Create the file if missing. It shows that the directory is from a release after 0.4.0. Raises `OSError`."""
+    """Create the file if missing. It shows that a release after 0.4.0 has used the directory. Raises `OSError`."""
     if not (directory / PROMISES).exists():
         write_promises(directory, {})
 
 
 def write_promises(directory: Path, by_instance: Mapping[int, Numbers]) -> None:
-    """Store the promises of each peer. Raises `OSError`."""
+    """Store each peer's acknowledged term and indexes. Raises `OSError`."""
     fields = {"format_version": _FORMAT_VERSION, "by_instance": {str(key): each for key, each in by_instance.items()}}
     content = json.dumps({**fields, "checksum": checksum_of(fields)}).encode() + b"\n"
     with os.fdopen(os.open(directory / PROMISES, os.O_WRONLY | os.O_CREAT, 0o660), "wb") as file:

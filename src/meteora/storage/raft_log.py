@@ -109,7 +109,7 @@ class RaftLog:
         return self._hard_state
 
     def first_index(self) -> int:
-        """Return the index after the base, even if the log is empty. This is 1 until a compaction or reset."""
+        """Return the index after the last compacted entry, even if the log is empty. This is 1 for a new log."""
         return self._terms.base_index + 1
 
     def last_index(self) -> int:
@@ -126,9 +126,10 @@ class RaftLog:
         return self._terms.term(index)
 
     def entries(self, low: int, high: int, max_bytes: int) -> Sequence[Entry] | None:
-        """Return the entries in [low, high), up to `max_bytes` but at least one, or None if they aren't cached.
+        """Return the entries in [low, high), up to `max_bytes`, or None if they aren't all cached.
 
-        Raises `Compacted` if low < first_index(), and `InvariantViolation` if high > last_index() + 1.
+        The first entry may exceed `max_bytes`. Raises `Compacted` if low < first_index(), and `InvariantViolation` if
+        high > last_index() + 1.
         """
         self._check_range(low, high)
         if low < self._cache.first_index and low < high:
@@ -183,8 +184,9 @@ class RaftLog:
     def begin_append(self, entries: Sequence[Entry], hard_state: HardState | None, ended: Ended) -> bool:
         """Start an append without a task. `ended` is called once the entries are durable, or with the error.
 
-        Return True if the write is in flight. Return False without writing if nothing has changed, the log has failed,
-        or the write would wait for more than its fsync. The caller must then use `append`.
+        Return True if the write is in flight. Return False without writing if nothing has changed, the log is busy or
+        has failed, the entries reach `BATCH_BYTES`, or a segment must be created first. The caller must then use
+        `append`.
         """
         size_bytes = entries_bytes(entries)
         if self._failure is not None or size_bytes >= BATCH_BYTES or not self._mutex.try_take():
@@ -225,7 +227,8 @@ class RaftLog:
         """Durably discard the entries up to `index`. first_index() becomes index + 1; term(index) stays known.
 
         Does nothing if they are already compacted. This is irreversible, so the caller must ensure that the state they
-        produced is durable. Raises `InvariantViolation` if they are not released. Other errors are as for `append`.
+        produced is durable. Raises `InvariantViolation` unless `release` has marked them as applied. Other errors are
+        as for `append`.
         """
         async with self._mutex:
             self._refuse_after_failure()

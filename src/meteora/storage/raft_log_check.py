@@ -38,9 +38,9 @@ class _Check:
         self._on_problem = on_problem
         self._found = found
         self._link: Link | None = None
-        """The link expected in the next segment's header, or None at the start and after a gap."""
+        """The number and checksum of the frame that precedes the next one, or None at the start and after a gap."""
         self._last_index = 0
-        """Index of the last entry that was read."""
+        """Index of the last intact entry that was read."""
 
     def _report_problem(self, what: str) -> None:
         self._on_problem(f"{self._path}: {what}")
@@ -98,7 +98,7 @@ class _Check:
         self._found.state = frame.state
 
     def _check_entries(self, state: LogState) -> None:
-        """Check that all entries after the base are present and consistent with `state`."""
+        """Check that all uncompacted entries are present and consistent with `state`."""
         last_index, hard_state, base, _ = state
         terms = self._found.terms
         for index in [index for index in terms if not base.index < index <= last_index]:

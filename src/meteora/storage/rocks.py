@@ -88,10 +88,10 @@ MAX_LEVEL0_TABLES: Final = 12
 """Number of level-0 tables at which compactions must resume. RocksDB delays writes at 20, and stops them at 36."""
 
 MAX_SKIPPED: Final = 100
-"""Maximum number of consecutive deleted pairs that `Rocks.few` skips."""
+"""Maximum number of consecutive deleted or overwritten pairs that `Rocks.few` skips."""
 
 MAX_SCANS_OF_VIEW: Final = 6
-"""Maximum concurrent scans per view. Reads need up to three. A view creates an iterator for each up front."""
+"""Maximum concurrent scans per view. A view creates an iterator for each up front."""
 
 LIMIT_BYTES: Final = 4_096
 """Length in bytes of a view's iterator bounds. A scan also steps over deleted keys beyond its range if they share a
@@ -443,7 +443,7 @@ class TableWriter:
     """
 
     def __init__(self, path: Path, profile: Profile) -> None:
-        """Start a table for databases with this profile. Raises `DiskFull` or `DiskFailure`."""
+        """Start a table for databases with this profile. Raises `DiskFull`, `DiskFailure` or `OSError`."""
         self._path = path
         self._scratch: Path | None = None
         if sys.platform == "linux" and hasattr(os, "memfd_create") and DESCRIPTORS.is_dir():
@@ -579,7 +579,7 @@ class Rocks:
     def few(self, lower: bytes, upper: bytes, limit: int) -> list[tuple[bytes, bytes]] | None:
         """Return the pairs with lower <= key < upper, or None if there are more than `limit`.
 
-        To stay fast, also return None after more than `MAX_SKIPPED` consecutive deleted pairs.
+        To stay fast, also return None after more than `MAX_SKIPPED` consecutive deleted or overwritten pairs.
         """
         # A `Scan` would take longer to set up than a few pairs take to read.
         pairs: list[tuple[bytes, bytes]] = []
@@ -721,7 +721,7 @@ def _opened(path: Path, profile: Profile, *, read_only: bool) -> Rdict:
 
 
 def without_advice(error: Exception) -> str:
-    """Return an error's message without `CORRUPTION_ADVICE`, which applies only to a starting node."""
+    """Return an error's message without `CORRUPTION_ADVICE`."""
     return str(error).removesuffix(f". {CORRUPTION_ADVICE}")
 
 

@@ -25,7 +25,7 @@ END: Final = b"\xff"
 """A key greater than every key in the log and state databases."""
 
 _NOT_LINKED: Final = ("LOG", "LOCK", "rocksdict-config")
-"""Files that opening would write to: the info logs, the lock, and rocksdict's settings."""
+"""Name prefixes of the files that opening would write to: the info logs, the lock, and rocksdict's settings."""
 
 SHARED_MEMORY: Final = Path("/dev/shm")
 """An in-memory directory that is available in Linux containers."""

@@ -1,9 +1,9 @@
-"""Read-only salvage of the entries that follow a state from a corrupt Raft log.
+"""Read-only salvage of a corrupt Raft log's entries after the state machine's applied index.
 
 Rule: an entry is accepted only if it provably follows its predecessor, as in Raft's consistency check. A lost frame may
 have replaced entries, so consecutive indexes prove nothing.
 
-Checksums link the segments of one log into a *chain*. A copy unpacked over another directory has several chains,
+Checksums link the segments of one log into a *chain*. A copy unpacked over another directory can have several chains,
 possibly from different clusters. Entries are therefore salvaged only if exactly one chain matches the state.
 """
 
@@ -21,7 +21,7 @@ from meteora.storage.segment_files import SegmentFolder, has_segments
 
 
 class SalvagedLog:
-    """The entries after a state, in memory. Reads like a `StoppedLog` that was compacted up to that state."""
+    """The salvaged entries, in memory. Reads like a `StoppedLog` that was compacted up to the applied index."""
 
     def __init__(self, applied_index: int, applied_term: int) -> None:
         """Use `salvage_log`."""
@@ -48,8 +48,8 @@ class SalvagedLog:
         return (entry for entry in self._entries if entry.index > index)
 
     def read_chain(self, frames: Iterator[Frame]) -> bool:
-        """Collect the entries of one chain, and return whether the chain matches the state."""
-        terms: dict[int, int] = {}  # By index, from the frames since the last lost one.
+        """Collect the entries of checksum-linked segments. Return whether they end at or follow the applied entry."""
+        terms: dict[int, int] = {}  # Entry terms by index, since the last lost frame.
         number = newest_term = 0
         for frame in frames:
             last_index, hard_state, base, _ = frame.state
@@ -85,7 +85,7 @@ class SalvagedLog:
 
 
 def salvage_log(path: Path, applied_index: int, applied_term: int) -> SalvagedLog:
-    """Return the entries in the directory `path` that follow the applied index. Blocks. Raises `DiskFailure`."""
+    """Return the salvageable entries after the applied index from the log at `path`. Blocks. Raises `DiskFailure`."""
     fitting, written_index = [], 0
     for _, chain in groupby(_frames(path), itemgetter(0)):
         log = SalvagedLog(applied_index, applied_term)
@@ -98,12 +98,12 @@ def salvage_log(path: Path, applied_index: int, applied_term: int) -> SalvagedLo
 
 
 def named_states(path: Path) -> set[str]:
-    """Return the state directories that intact frames name. Blocks. Raises `DiskFailure`."""
+    """Return the state directory names recorded in readable frames. Blocks. Raises `DiskFailure`."""
     return {frame.state.state_directory for _, frame in _frames(path)}
 
 
 def _frames(path: Path) -> Iterator[tuple[int, Frame]]:
-    """Yield each intact frame, with the number of its chain's first segment."""
+    """Yield each readable frame, with the first segment number of its sequence of checksum-linked segments."""
     folder, chain = SegmentFolder(path, read_only=True), 0
     links: set[Link] = set()
     for number in folder.numbers() if has_segments(path) else ():

@@ -33,7 +33,7 @@ FILL_PAUSE_SECONDS: Final = 0.05
 
 
 class SegmentFile:
-    """An open file of a fixed length."""
+    """An open segment file."""
 
     __slots__ = ("_path", "descriptor", "direct", "size_bytes")
 

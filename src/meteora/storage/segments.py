@@ -45,7 +45,7 @@ the next segment is preallocated in time.
 """
 
 MAX_AHEAD: Final = 4
-"""Maximum number of spare segments kept for reuse. Any others are deleted."""
+"""Number of spare segments at which obsolete segments are deleted instead of recycled."""
 
 Write = Callable[[SegmentFile, int, bytes], None]
 """A function that writes whole blocks to a file at an offset."""
@@ -64,7 +64,7 @@ class Segments:
     """
 
     def __init__(self, folder: SegmentFolder, opening: int, segment_bytes: int = SEGMENT_BYTES) -> None:
-        """Call `load` first, and `secure` before the first write. `opening` is a random 32-bit number."""
+        """Before the first write, call `load` and `secure`, or `begin_after`. `opening` is a random 32-bit number."""
         self._folder = folder
         self._opening = opening
         self._segment_bytes = segment_bytes
@@ -88,10 +88,10 @@ class Segments:
         self.term_runs: list[tuple[int, int]] = []
         """The (term, first index) of each term in the log as loaded. Writes don't update it."""
         self.written_bytes = 0
-        """Bytes written since the log was opened."""
+        """Bytes of new frames written since the log was opened, including padding."""
 
     def begin_after(self, write_number: int) -> None:
-        """Initialize a new log whose first write follows `write_number`. Blocks. Raises like `secure`."""
+        """Initialize a new log whose first write follows `write_number`. Blocks. Raises `DiskFull` or `DiskFailure`."""
         self._link = Link(write_number)
         self.secure(write_number)
 
@@ -119,7 +119,7 @@ class Segments:
         )
 
     def _begun(self) -> dict[int, Link]:
-        """Open the newest contiguous run of segments in use, and return each one's header link by number.
+        """Open the newest consecutive segments in use. Return the `Link` in each header, by segment number.
 
         A crash during the removal of old segments may have left some before a gap. They are ignored.
         """
@@ -167,7 +167,7 @@ class Segments:
             self.term_runs.clear()
 
     def _tidy(self) -> None:
-        """Keep the spare segments, and remove files left over from a crash."""
+        """Open up to `MAX_AHEAD` spare segments, and remove other unused segments and unfinished files."""
         self._folder.remove_unfinished()
         self._last_ahead = self._newest
         for number in self._folder.numbers():
@@ -283,7 +283,7 @@ class Segments:
 
     @property
     def newest(self) -> SegmentFile:
-        """The file with the latest write."""
+        """The segment that is currently being written."""
         return self._files[self._newest]
 
     def sync(self) -> None:
@@ -327,7 +327,7 @@ class Segments:
 
     @property
     def _next_bytes(self) -> int:
-        """Length of the next segment."""
+        """Default size in bytes of the next segment."""
         return min(2 * self.newest.size_bytes if self._newest else FIRST_SEGMENT_BYTES, self._segment_bytes)
 
     def _make(self, size_bytes: int) -> None:
@@ -339,7 +339,7 @@ class Segments:
         self._last_ahead = max(self._last_ahead, self._newest + 1)
 
     def unneeded(self) -> Sequence[int]:
-        """Return the segments that the log does not need. Call it only while all writes are durable."""
+        """Return the numbers of the obsolete segments. Call this only while all writes are durable."""
         first = self.places.first
         needed = self._with_state if first is None else first.segment
         # Iterate over a copy, because `free` may run concurrently.
@@ -368,9 +368,10 @@ class Segments:
 
 
 def read_last_state(folder: SegmentFolder) -> LogState:
-    """Return the state in the last frame, or an empty state if no frame was ever written.
+    """Return the state in the last readable frame, or an empty state if there is none.
 
-    Blocks. Raises `Malformed` if frames were written but none is readable, or `DiskFailure`.
+    Blocks. Raises `Malformed` if a frame is malformed, or if none is readable although a header shows earlier writes.
+    May raise `DiskFailure`.
     """
     first = Link()
     for number in reversed(folder.numbers()):

@@ -72,8 +72,8 @@ class SnapshotSource:
     async def read(self, position: Position, max_bytes: int = CHUNK_BYTES) -> Chunk | None:
         """Return the chunk at `position`, or None at the end of the snapshot. A chunk never spans tables.
 
-        Raises `InvariantViolation` for an invalid position, `SnapshotDamaged` if the file is missing or truncated, or
-        `DiskFailure`.
+        Raises `InvariantViolation` for an invalid position, `SnapshotDamaged` if the file is missing or truncated,
+        `OSError` if it can't be opened for another reason, or `DiskFailure`.
         """
         ensure(self.has(position), f"{position} is outside a snapshot of {len(self.manifest.tables)} tables")
         if position.table_number == len(self.manifest.tables):
@@ -116,7 +116,7 @@ class SnapshotReceiver:
     async def begin(self, manifest: Manifest) -> Position:
         """Start or resume receiving a snapshot, and return the position from which to send.
 
-        Files from any other snapshot are removed. Raises `DiskFull`, before changing anything, if the whole snapshot
+        Files from any other snapshot are removed. Raises `DiskFull`, before changing any file, if the whole snapshot
         won't fit. May raise `DiskFailure`.
         """
         if self._manifest is None or self._manifest.snapshot_id != manifest.snapshot_id:

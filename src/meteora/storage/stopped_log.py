@@ -33,7 +33,10 @@ class StoppedLog:
         return self.entries_after(self.first_index - 1)
 
     def entries_after(self, index: int) -> Iterator[Entry]:
-        """Yield all entries after `index`, committed or not. Raises `Corruption` unless the log continues there."""
+        """Yield all entries after `index`, committed or not.
+
+        Raises `Corruption` if one is missing, or if the log ends before `index`.
+        """
         for found, encoded in self._segments.read(index + 1, self.last_index + 1):
             if found != index + 1:
                 break

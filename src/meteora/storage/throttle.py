@@ -13,10 +13,10 @@ from contextlib import contextmanager
 from typing import ClassVar, Final
 
 SLICE_SECONDS: Final = 0.0005
-"""Seconds for which background work may block the loop at a time."""
+"""Seconds that background work runs before it pauses."""
 
 PAUSE_SECONDS: Final = 0.0005
-"""Seconds to sleep between slices, which gives the loop at least half of the time. A busy loop gets more, because it
+"""Seconds to sleep between slices, which leaves the loop about half of the time. A busy loop gets more, because it
 releases the GIL only when it waits or after the switch interval.
 """
 
@@ -25,8 +25,8 @@ URGENT_PAUSE_SECONDS: Final = 0.00005
 """Slice and pause in seconds for work that requests wait for. The pause is just enough for the loop to get the GIL."""
 
 MAX_URGENT_SLICE_SECONDS: Final = 0.004
-"""Maximum extended slice in seconds, shared by all urgent work. A busy loop prolongs a pause, so the next slice is
-extended to twice that pause to keep the work from starving.
+"""Upper limit in seconds for an extended slice, divided among the urgent jobs. A busy loop prolongs a pause, so the
+next slice is extended to twice that pause, up to this limit, to keep the work from starving.
 """
 
 URGENT_SWITCH_SECONDS: Final = 0.006
@@ -53,7 +53,7 @@ class Throttle:
 
     @contextmanager
     def hurried(self) -> Iterator[None]:
-        """Give the work more CPU time because requests are waiting for it. Enter this on the event loop."""
+        """Give the work more CPU time, for example because requests wait for it. Enter this on the event loop."""
         self._slice_seconds, self._pause_seconds = URGENT_SLICE_SECONDS, URGENT_PAUSE_SECONDS
         self._max_slice_seconds = MAX_URGENT_SLICE_SECONDS
         if not Throttle._urgent_count:

@@ -42,7 +42,7 @@ class _Check:
         self._found = found
         self._write_number = 0
         self._newest = (0, 0)
-        """Index of the last entry read, and term of the last intact entry."""
+        """Index of the last entry read, and term of the last intact entry. Initially those of the log's base."""
 
     def _report_problem(self, what: str) -> None:
         self._on_problem(f"{self._path}: {what}")

@@ -187,7 +187,7 @@ def _read_state(path: Path, database: Rocks) -> tuple[int, LogState]:
 
 
 def _frames(path: Path, database: Rocks, state: LogState) -> Iterator[tuple[LogState, Sequence[Entry]]]:
-    """Yield the writes that reproduce the database's log. Only the last one carries the real commit index."""
+    """Yield the writes that reproduce the database's log. The commit index stays at the base until the last one."""
     begun = state._replace(last_index=state.base.index, hard_state=state.hard_state._replace(commit=state.base.index))
     batch: list[Entry] = []
     size_bytes = 0
@@ -201,7 +201,7 @@ def _frames(path: Path, database: Rocks, state: LogState) -> Iterator[tuple[LogS
 
 
 def _entries(path: Path, database: Rocks, state: LogState) -> Iterator[Entry]:
-    """Yield all entries after the base. Raises `Corruption` if one is missing or invalid."""
+    """Yield all entries of the log. Raises `Corruption` if one is missing or invalid."""
     index, term = state.base
     for key, encoded in database.scan(entry_key(index + 1), entry_key(state.last_index + 1), fills_cache=False):
         index += 1
