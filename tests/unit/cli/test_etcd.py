@@ -228,7 +228,9 @@ def test_later_document_of_a_file_is_warned_of(file: Path) -> None:
 
 
 def test_certificate_without_an_https_url_is_warned_of() -> None:
-    assert warnings("--cert-file c") == ["these flags have no effect, as in etcd: --cert-file (no URL uses https)"]
+    assert warnings("--cert-file c") == [
+        "these flags have no effect, as in etcd: --cert-file (none of the URLs it applies to uses https)"
+    ]
 
 
 def test_stale_peer_url_does_not_turn_tls_off() -> None:

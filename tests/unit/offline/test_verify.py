@@ -234,7 +234,7 @@ def test_earlier_log_that_is_whole_is_counted(earlier_root: Path) -> None:
         (lambda batch: batch.put(entry_key(6), Entry(1, 6).encode()), "raft: entry 6: the term decreases from 2 to 1"),
         (lambda batch: batch.put(LOG_STATE_KEY, b"?"), "raft: the record under b'h' fails its checksum"),
         (lambda batch: batch.put(term_run_key(2), b"?"), "fails its checksum"),
-        (lambda batch: batch.put(b"x", b""), "raft: key b'x': no release writes this key"),
+        (lambda batch: batch.put(b"x", b""), "raft: key b'x': unknown record key"),
         (
             lambda batch: batch.put(LOG_STATE_KEY, encode_log_state(1, LogState(7, HardState(1, 1, 9)))),
             "raft: entry 9 was committed, but the log ends at 7",
