@@ -22,7 +22,7 @@ from typing import Final
 from meteora.raft import Message, MessageKind
 
 HOLD_SECONDS: Final = 0.002
-"""Maximum seconds to delay a notice, and thus the maximum added staleness of a follower. In 1,200 sequential puts from
+"""Seconds for which a commit notice may be delayed, which adds to a follower's staleness. In 1,200 sequential puts from
 a local client, six of seven notices were superseded within this time.
 """
 
@@ -36,16 +36,16 @@ HAS_WATCHES: Final = 1
 
 
 class CommitNotices:
-    """Delayed messages, at most one for each peer."""
+    """Delayed commit notices (empty appends), at most one per peer."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._held: dict[int, Message] = {}
         """Delayed notices by receiver."""
         self._proposers: set[int] = set()
-        """The peers whose writes are not in the log yet."""
+        """The peers whose forwarded writes are not in the log yet."""
         self._awaited: dict[int, int] = {}
-        """The index of each peer's last forwarded write, until its commit is sent to that peer."""
+        """For each peer, a log index that covers its forwarded writes, kept until that commit index is sent to it."""
         self._watching: set[int] = set()
         """The peers whose last acknowledgement had the `HAS_WATCHES` flag."""
         self._due: asyncio.TimerHandle | None = None

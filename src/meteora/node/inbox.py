@@ -73,9 +73,10 @@ class PeerInbox:
         return self._is_founder and len(members.by_id) == 1 and not members.removed
 
     def called_by_other_cluster(self, cluster_id: int, receiver: int) -> None:
-        """Stop a lone bootstrap node if another cluster contacts it under an id that it may have had.
+        """Stop this node if `is_lone_founder` holds and another cluster addresses it by an id that it may have had.
 
-        Such a node is a member that has lost its data. That cluster's clients must not see a second history here.
+        Such a node is probably a member that has lost its data. That cluster's clients must not see a second history
+        here.
         """
         if self.is_lone_founder and (receiver in self._membership.members.by_id or not self._is_id_given):
             self._lifecycle.fail(
@@ -90,14 +91,14 @@ class PeerInbox:
     def introduced(
         self, sender: int, instance_id: int, raft_address: str, release: Release = FIRST_RELEASE
     ) -> Promises:
-        """Register a peer that has opened its stream to this node. Return its recorded promises."""
+        """Register a peer that has opened its stream. Return the term and log position that it has acknowledged."""
         self._releases.note(sender, instance_id, release, self._membership.members)
         if raft_address and not self._lifecycle.is_over:
             self._membership.note_address(sender, instance_id, raft_address)
         return self._promises.of(instance_id)
 
     def welcomed(self, peer: int, run_id: int, promises: Promises) -> bool:
-        """Register a peer that accepted this node's stream, and check `promises` against the disk.
+        """Register a peer that accepted this node's stream, and check `promises` against this node's term and log.
 
         Return False if the node has failed, for example because of that check.
         """
@@ -107,16 +108,16 @@ class PeerInbox:
         return not self._lifecycle.failed.done()
 
     def reminded(self, peer: int, promises: Promises) -> None:
-        """Stop the node if its data is behind the promises that a peer has recorded for it."""
+        """Stop the node if its term or log is behind the position that a peer has recorded for it."""
         with self._lifecycle.stops_on_error():
             self._promises.ensure_kept(peer, promises)
 
     def receive(self, sender: int, messages: Sequence[Message], instance_id: int = 0) -> None:
         """Pass a peer's Raft messages to the main loop.
 
-        A different instance with a member's id has replaced that member, and this node is behind. The replacement lacks
-        the member's term and vote, so it must not count toward this node's quorums. It may be the leader, though. A
-        sender with an absent member's id may also be such a replacement.
+        A different instance with a member's id may have replaced that member while this node is behind. The replacement
+        lacks the member's term and vote, so it must not count toward this node's quorums. It may be the leader, though.
+        The same applies to a sender whose record is still a placeholder for an etcd voter.
         """
         known = self._membership.members.by_id.get(sender)
         if instance_id and known is not None and (known.instance_id not in (0, instance_id) or known.is_absent):
@@ -137,7 +138,7 @@ class PeerInbox:
             self._space.heard(sender, usage, asyncio.get_running_loop().time())
 
     def promises_reported(self, sender: int, instance_id: int, promises: Promises) -> None:
-        """Record a peer's promises."""
+        """Record the term and log position that a peer reports."""
         self._promises.note(sender, instance_id, promises)
 
     def offered(self, sender: int, term: int, manifest: bytes) -> IncomingSnapshot:

@@ -61,13 +61,13 @@ from meteora.transport.interface import Transport
 
 MAX_UNAPPLIED_ENTRIES: Final = 1_000
 MAX_UNAPPLIED_BYTES: Final = 64 << 20
-"""Limits on committed but unapplied entries, above which the node accepts no new entries. The count limit applies only
-during a RocksDB write stall or a long-running command.
+"""Limits on committed but unapplied entries, above which the node drops appends and proposes no writes. The count limit
+applies only during a RocksDB write stall or a long-running command, and the byte limit only above `FEW_ENTRIES`.
 """
 
 APPLIED_AT_ONCE_BYTES: Final = 1 << 20
-"""Bytes of entries that one pass applies; the last entry may exceed the limit. A backlog can build up behind a slow
-entry.
+"""Maximum bytes of entries that one pass applies; the last entry may exceed the limit. A backlog can build up behind a
+slow entry.
 """
 
 MIN_ENTRY_BYTES: Final = 1 << 10
@@ -81,7 +81,7 @@ keys.
 """
 
 PROPOSED_AT_ONCE: Final = 32
-"""Maximum entries of this node's writes per log write. The next client write has to wait for all of them."""
+"""Maximum entries of this node's writes per proposal. The next client write has to wait for all of them."""
 
 FEW_ENTRIES: Final = 32
 """The number of unapplied entries that is allowed regardless of their size."""
@@ -126,8 +126,8 @@ class MainLoop:
         self._to_apply: deque[Entry] = deque()
         self._to_apply_bytes = 0
         self._proposed_at_once = PROPOSED_AT_ONCE
-        """Adaptive limit on entries per proposal. It drops to the number that a pass had time to apply, and grows by
-        one with each fast pass.
+        """Adaptive limit on entries per proposal. It drops to the number that an interrupted batch applied (at least
+        1), and grows by one with each fully applied batch.
         """
         self._left_to_apply_bytes = 0
         """Bytes of entries that this pass may still apply."""
@@ -153,8 +153,8 @@ class MainLoop:
     def receive(self, messages: Sequence[Message]) -> None:
         """Queue messages for this node's core. Never call this within a pass.
 
-        If requests are waiting, the pass runs in the next event loop iteration to batch more of them. Otherwise it runs
-        immediately, for lower latency.
+        If requests are waiting or a pass is already scheduled, the pass runs in the next event loop iteration to batch
+        more requests. Otherwise it runs immediately, for lower latency.
         """
         self._inbox += messages
         if self.writes.has_queued or self.reads.has_waiting:

@@ -406,7 +406,10 @@ class Node:
         return self._state_machine.reader.read_now(query)
 
     async def report(self, query: KeyspaceQuery[T], deadline: float, client: Client = None) -> T:
-        """Run a query for the response to a write that is applied here. Raises `OutcomeUnknown` if it can't run."""
+        """Run a query that builds the response to a locally applied write.
+
+        Raises `NotReported` if the query is too costly, and `OutcomeUnknown` if it can't run.
+        """
         try:
             return await self.read_keyspace(query, deadline, serializable=True, client=client)
         except TooCostly as cause:
@@ -432,7 +435,7 @@ class Node:
 
     @property
     def revision(self) -> int:
-        """The latest revision of the keys on this node; 0 below the feature level of revisions."""
+        """The latest revision on this node; 0 below `LEVEL_OF_REVISIONS`."""
         revisions = self._state_machine.revisions()
         return 0 if revisions is None else revisions.latest
 
@@ -474,7 +477,7 @@ class Node:
             self._membership.note_address(peer, instance_id, raft_address)
 
     def has_other_process(self, node_id: int, instance_id: int, run_id: int) -> bool:
-        """Return whether this instance of a member is already running under a different run id."""
+        """Return whether this instance of a member is known to be running under a different run id."""
         if (node_id, instance_id) == (self.node_id, self.settings.instance_id):
             return run_id not in (0, self.settings.run_id)
         return self._membership.has_other_process(node_id, instance_id, run_id)

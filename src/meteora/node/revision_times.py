@@ -1,7 +1,8 @@
 """The mapping between revisions and times. The leader updates the timeline, and any node can query it.
 
-Errors are one-sided: a revision's time is never before its write, and the revision for a time includes no later write.
-The precision is `MARK_SECONDS`, and is coarser for old revisions (see `meteora.state.timeline`) or after an outage.
+With correct clocks, errors are one-sided: a revision's time is never before its write, and the revision for a time
+includes no later write. The precision is `MARK_SECONDS`, and is coarser for old revisions (see
+`meteora.state.timeline`) or after an outage.
 """
 
 import time
@@ -22,7 +23,7 @@ from meteora.state.machine import StateMachine
 from meteora.state.timeline import Clocks, Timeline, first_from
 
 MARK_SECONDS: Final = 1.0
-"""Minimum seconds between marks. Each mark is a log entry."""
+"""Minimum seconds between the revision timestamps (marks) that a node records. A replicated one costs a log entry."""
 
 IDLE_MARK_SECONDS: Final = 60.0
 """Seconds between clock readings while an idle cluster has history to expire, capped at a tenth of the retention.
@@ -30,7 +31,7 @@ Restarting all nodes loses the running time since the last reading.
 """
 
 MAX_QUIET_STARTS: Final = 256
-"""Maximum terms remembered as having started with all writes marked. The node reports outages for all other terms."""
+"""Maximum terms remembered as having started with all revisions timestamped. No outage is reported for their start."""
 
 
 class RevisionTimes:
@@ -52,17 +53,19 @@ class RevisionTimes:
         self._marked_at: float | None = None
         self._marked_term = 0
         self._reading = self.timeline.clocks
-        """The last reading that `check` has seen."""
+        """The timeline's latest clock reading, as of the last `check`."""
         self._seen_term = 0
         self._inherited = 0
-        """The latest revision when this node first saw `_seen_term`."""
+        """The latest revision when `check` first saw an applied entry of `_seen_term`."""
         self._quiet_start: int | None = None
-        """The revision at the start of `_seen_term` if it was already marked. The next mark or outage clears it."""
+        """The revision at the start of `_seen_term` if it already had a timestamp. A newer timestamped revision or an
+        outage clears it.
+        """
         self._quiet_starts: deque[int] = deque(maxlen=MAX_QUIET_STARTS)
-        """Earlier `_quiet_start` revisions whose next mark was in the same term, with no outage in between."""
+        """Earlier `_quiet_start` revisions whose next timestamp was in the same term, with no outage in between."""
 
     def check(self, now: float, revisions: Revisions) -> float:
-        """Mark the latest revision if that is due, and return the cluster's running time in seconds."""
+        """Timestamp the latest revision if that is due, and return the cluster's running time in seconds."""
         state = self._state_machine
         is_replicated = state.level >= LEVEL_OF_TIMELINE and self._settings.wall_clock is not None
         if is_replicated and self.timeline is not state.timeline:
@@ -91,7 +94,7 @@ class RevisionTimes:
         return running_seconds
 
     def _note_outage(self, now: float, latest: int) -> None:
-        """Stop the running time while there is no leader or a pause delays a mark. The next mark shows the gap."""
+        """Exclude from the running time any period without a leader, and process pauses that delay a timestamp."""
         seconds, self._checked_at = now - self._checked_at, now
         has_leader, marks = self._raw.leader_id, self.timeline.marks
         if has_leader and seconds <= MARK_SECONDS + self._settings.election_seconds:
@@ -156,7 +159,7 @@ class RevisionTimes:
         after = first_from(marks, revision + 1)
         inherited = self._inherited if self._seen_term == self._raw.term else latest
         if 0 < after == len(marks) and revision < inherited:
-            # The new leader has not yet marked the last writes of an earlier term.
+            # The new leader has not yet timestamped the last writes of an earlier term.
             return max(self._wall_clock() - times[-1] / 1000, 0.0)
         if not 0 < after < len(marks) or revision in self._quiet_starts:
             return 0.0
@@ -167,7 +170,7 @@ class RevisionTimes:
         return stopped_ms / 1000 + 2 * self._settings.election_seconds
 
     def oldest_time(self) -> float | None:
-        """Return the time of the oldest uncompacted mark, or None if there is none. See `times_of` for errors."""
+        """Return the oldest timestamp of an uncompacted revision, or None. See `times_of` for errors."""
         timeline, (_, compacted) = self._replicated()
         timed = zip(timeline.marks, timeline.unix_times(), strict=True)
         return next((unix_ms / 1000 for mark, unix_ms in timed if mark.revision >= compacted), None)

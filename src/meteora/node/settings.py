@@ -24,7 +24,9 @@ class NodeSettings:
     election_ticks: int
     heartbeat_ticks: int
     snapshot_catchup_entries: int
-    """Applied entries that the log keeps for slow followers. A follower that lacks more gets a snapshot."""
+    """Entries before the flushed index that the log normally keeps for slow followers. A follower that needs compacted
+    entries gets a snapshot.
+    """
     is_founder: bool = False
     """Whether this data directory bootstrapped its cluster from empty, as opposed to a join, restore or recovery."""
     note_caught_up: Callable[[], Awaitable[bool]] | None = None
@@ -34,7 +36,7 @@ class NodeSettings:
     is_id_given: bool = True
     """Whether the node id was set explicitly. If not, the node may have had any other id before it lost its data."""
     known_promises: Mapping[int, Promises] = field(default_factory=dict)
-    """The other members' promises by instance id, as saved by the node's previous run."""
+    """The other members' acknowledged terms and log positions by instance id, as saved by an earlier run."""
     lease_reads: bool
     """Whether to use lease reads, which need reliable clocks and the same setting on all members. See
     `meteora.raft.core.Settings`.
@@ -44,12 +46,12 @@ class NodeSettings:
     the age of stale reads.
     """
     wall_clock: Callable[[], float] | None = None
-    """A Unix clock in seconds that only timestamps revisions and may jump. If None, no marks are proposed."""
+    """A Unix clock in seconds for revision timestamps. It may jump. If None, the node proposes no timestamps."""
     random_below: Callable[[int], int]
     release: Release = OWN_RELEASE
     """This node's release, including the feature level that it supports."""
     reads_at_once: int = 1_024
-    """Maximum values per read batch. All of them are in memory at the same time."""
+    """Maximum reads that a reader thread gets in one batch. Their results are in memory at the same time."""
     history: Retention = _DEFAULT_RETENTION
     quota_bytes: int = 0
     """The storage quota in bytes; 0 disables it."""

@@ -131,7 +131,10 @@ class Upkeep:
         self.stale_reads.check(has_leader=bool(self.raw.leader_id))
 
     def _gets_changes(self) -> bool:
-        """Return whether replication reaches this node. Heartbeats also reach a node that can't acknowledge."""
+        """Return whether this node is connected to a leader and is not falling behind because of a slow disk.
+
+        Knowing a leader is not enough: heartbeats also reach a node that can't acknowledge entries.
+        """
         if self.stale_reads.staleness.is_behind and self.log_write.slow_seconds():
             return False
         return bool(self.raw.leader_id) and self.raw.leader_id not in self._transport.disconnected()
@@ -151,7 +154,7 @@ class Upkeep:
         self.changes.expire(now, why)
 
     def _check_log_write(self) -> None:
-        """Log a stalled log write, and transfer leadership if the other voters form a quorum.
+        """Log a stalled log write. After an election timeout, transfer leadership if the rest form an active quorum.
 
         Heartbeats continue until then, because a slow leader is better than none.
         """
@@ -165,7 +168,7 @@ class Upkeep:
                 self.raw.transfer_leader(successor)
 
     def _check_disk_space(self, now: float) -> None:
-        """Update the space alarms, and transfer leadership if this leader is low on disk space."""
+        """Update the space alarms, and try to transfer leadership if this leader is low on disk space."""
         self.disk_space.measure_if_due(now, self._transport.report_disk_usage)
         voters = self.membership.members.configuration.all_voters
         if self.space.update_alarms(voters, now, self.state_machine.alarms):
@@ -178,7 +181,7 @@ class Upkeep:
                 self.raw.transfer_leader(successor)
 
     def _replicated_index(self) -> int:
-        """Return the index up to which no follower needs the log. One that is down can get a snapshot later."""
+        """Return the index up to which no follower needs the log. Ignore inactive ones if a snapshot fits on disk."""
         status, active = self.raw.status(), self.raw.heard
         snapshot_fits = self.space.own.stored_bytes < self.space.own.free_bytes
         needed = (each.match_index for peer, each in status.peers.items() if peer in active or not snapshot_fits)

@@ -3,7 +3,7 @@
 An advertised address overrides the membership record. The peer may have moved, or joined through an entry that this
 node lacks. If that peer is the leader, this node can only get the entry by responding to it.
 
-At most `MAX_NON_MEMBERS` non-members are tracked, and the oldest is evicted first.
+Advertised addresses are kept for up to `MAX_NON_MEMBERS` non-members, and the oldest is evicted first.
 """
 
 from typing import NamedTuple
@@ -18,7 +18,7 @@ MAX_NON_MEMBERS = 64
 
 
 class _Contact(NamedTuple):
-    """The address that a peer advertises when it opens its stream."""
+    """A peer's instance id and its advertised or discovered Raft address."""
 
     instance_id: int
     raft_address: str
@@ -47,7 +47,7 @@ class PeerAddresses:
         return {**self._removed_addresses, **recorded, **stated}
 
     def stated(self, peer: int, instance_id: int, raft_address: str) -> None:
-        """Record the address that a peer advertises."""
+        """Record a peer's advertised or discovered address."""
         self._contacts[peer] = _Contact(instance_id, raft_address)
         non_members = [each for each in self._contacts if each not in self._members.by_id]
         if len(non_members) > MAX_NON_MEMBERS:

@@ -26,7 +26,7 @@ SPREAD_SECONDS: Final = 1.0
 
 
 class PendingChanges:
-    """The proposed changes that callers wait for, by index. The core allows one at a time, so there are few."""
+    """The proposed membership changes that callers wait for, by log index."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -35,8 +35,8 @@ class PendingChanges:
     def add(self, index: int, term: int, deadline: float) -> asyncio.Future[None]:
         """Return a future that completes when the entry (index, term) is applied.
 
-        The future raises `NotApplied` if another entry overwrites that entry. It raises `OutcomeUnknown` if neither
-        happens before the deadline (event loop time), or if this node first proposes another change at the same index.
+        The future raises `NotApplied` if another entry is applied at that index. It raises `OutcomeUnknown` if this
+        node can't determine the outcome by the deadline (event loop time).
         """
         displaced = self._pending.pop(index, None)
         if displaced is not None:
@@ -94,7 +94,9 @@ class MembershipChanges:
         self._pending = pending
         self._removal = removal
         self._promoted_at_index = self._spread_index = 0
-        """Indexes of this node's last proposed promotion, and of the last change that `spread_promotions` covered."""
+        """Indexes of the last automatic promotion proposed here, and of the last change that `spread_promotions`
+        confirmed.
+        """
         self._loop = asyncio.get_running_loop()
 
     async def make(self, change: ConfChange, deadline: float) -> None:
@@ -141,10 +143,11 @@ class MembershipChanges:
         return frozenset() if is_same or after.has_majority(heard) else after.voters - heard
 
     def promote_learners(self) -> None:
-        """Promote one learner that is marked for promotion and has caught up or was an etcd voter.
+        """On the leader, propose at most one automatic learner promotion.
 
-        An etcd voter may still vote in etcd, or roll back to it. Once it counts toward the quorum here, at most one of
-        the two clusters can have a quorum.
+        A learner must have caught up, unless it was an etcd voter and `Members.has_most_voters` holds. An etcd voter
+        may still vote in etcd, or roll back to it. Once it counts toward the quorum here, at most one of the two
+        clusters can have a quorum.
         """
         members = self._membership.members
         if not self._raw.leads or not members.configuration.learners:
@@ -165,7 +168,7 @@ class MembershipChanges:
                 return
 
     async def wait_for_promotion(self, learner: int, deadline: float) -> None:
-        """Wait until a learner is a voter, on any node. Raises `OutcomeUnknown`."""
+        """Wait until `learner` is a voter. Also works on a follower. Raises `OutcomeUnknown`."""
         while learner not in self._membership.members.configuration.voters:
             if self._lifecycle.is_over or self._loop.time() >= deadline:
                 raise OutcomeUnknown(f"node {learner} is still a learner: it will be promoted once it has caught up")
@@ -173,7 +176,7 @@ class MembershipChanges:
         await self.spread_promotions(deadline)
 
     async def spread_promotions(self, deadline: float) -> None:
-        """Wait briefly until a quorum knows of the promotions that this leader has applied.
+        """Wait briefly until a quorum knows of the automatic promotions that this leader has applied.
 
         Until then, the new voters can't elect a replacement for this node.
         """
@@ -193,7 +196,7 @@ class MembershipChanges:
             raise ChangeRefused(str(error)) from error
 
     def _ensure_have_admission(self, voters: frozenset[int]) -> None:
-        """Raise `ChangeRefused` if one of the new voters could not vote yet."""
+        """Raise `ChangeRefused` if a new voter may still lack the entry that admitted it."""
         for each in sorted(voters):
             if not self._has_admission_entry(each):
                 raise ChangeRefused(
@@ -201,7 +204,7 @@ class MembershipChanges:
                 )
 
     def _has_admission_entry(self, peer: int) -> bool:
-        """Return whether a peer has the entry that admitted it. Without that entry, the peer does not vote.
+        """Return whether a peer is known to have the entry that admitted it, which it needs in order to vote.
 
         See `Raft.is_non_member`. The index of the last membership change serves as an upper bound.
         """

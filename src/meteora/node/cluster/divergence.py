@@ -99,7 +99,7 @@ class DivergenceAlarm:
 
 
 def _authoritative_checksum(checksums: Mapping[int, int], configuration: Configuration, leader_id: int) -> int | None:
-    """Return the authoritative checksum at one index, or None if there are too few reports."""
+    """Return the authoritative checksum at one index, or None if the reports are inconclusive."""
     for checksum in set(checksums.values()):
         if configuration.has_majority([each for each, has in checksums.items() if has == checksum]):
             return checksum

@@ -87,7 +87,7 @@ class Leadership:
         self._loop = asyncio.get_running_loop()
 
     def has_new_leader(self) -> bool:
-        """Return whether a leader was elected since the last call."""
+        """Return whether this node has learned of a newly elected leader since the last call."""
         now = (self._raw.term, self._raw.leader_id, self._raw.role)
         return now != self._log.last and self._log.note(now)
 
@@ -123,7 +123,7 @@ class Leadership:
     # Transfer
 
     def best_successor(self, is_fit: Callable[[int], bool] = lambda _: True) -> int:
-        """Return the eligible voter with the longest log, preferring responsive ones, or 0 if none is active."""
+        """Return the active, eligible voter with the longest log, preferring responsive ones; 0 if there is none."""
         status, responsive = self._raw.status(), self._raw.responsive
         others = status.configuration.voters - {self._node_id}
         alive = [peer for peer in sorted(others) if peer in responsive or status.peers[peer].recent_active]
@@ -133,7 +133,8 @@ class Leadership:
     async def hand_over(self, timeout_seconds: float) -> bool:
         """Transfer leadership to the best successor. Return whether this node is no longer the leader.
 
-        An unresponsive successor is replaced immediately, whereas the core would wait for an election timeout.
+        An unresponsive successor is replaced as soon as a responsive one exists, whereas the core would wait for an
+        election timeout.
         """
         deadline = self._loop.time() + timeout_seconds
         max_wait_ticks = self._heartbeat_ticks + 2

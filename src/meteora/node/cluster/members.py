@@ -24,7 +24,7 @@ _OPTIONAL = frozenset({"name", "client_urls", "moved_from"})
 """Member fields that are omitted when empty, because earlier releases reject them."""
 
 MAX_REMOVED = 1_000
-"""Maximum former members on record. Older ones are no longer notified of their removal when they connect."""
+"""Maximum former members on record. Older ones are not recognized as removed when they connect."""
 
 ABSENT: Final = ("etcd:",)
 """The `client_urls` marker of an etcd voter that has not joined during an in-place migration. No node can advertise it.
@@ -106,18 +106,19 @@ class Members(NamedTuple):
 
     @property
     def instance_ids(self) -> set[int]:
-        """The instance ids of the members and the former members."""
+        """The instance ids of the members and the recorded former members."""
         return {member.instance_id for member in self.by_id.values()} | {instance for _, instance in self.removed}
 
     def has_instance(self, node_id: int, instance_id: int) -> bool:
-        """Return whether a data directory is a member, or a former one."""
+        """Return whether an instance is a member or a recorded former member."""
         member = self.by_id.get(node_id)
         return (member is not None and member.instance_id == instance_id) or (node_id, instance_id) in self.removed
 
     def lacks_admission(self, node_id: int, instance_id: int, after: "Members") -> bool:
         """Return whether an instance first appears in `after` through a change that can't be its admission.
 
-        If so, this membership belongs to another cluster: an admission uses a free or announced id and adds no voter.
+        If so, this membership belongs to another cluster: an admission uses a node id that has no instance yet, and
+        adds no voter.
         """
         if self.has_instance(node_id, instance_id) or not after.has_instance(node_id, instance_id):
             return False

@@ -92,27 +92,27 @@ class Membership:
             self._events.note(f"the membership changed: {describe_members(members.configuration)}")
         self._raw.set_non_member(is_non_member=self.is_non_member)
         self._connect()
-        # A joining node may replay the removal of an earlier instance or announcement with its id.
+        # A joining node may replay the removal of an earlier instance or placeholder with its id.
         if was_admitted and self._node_id not in members.by_id:
             _log.info("this node was removed from the cluster: waiting for a quorum to apply the removal")
             self._removal.apply()
 
     @property
     def is_admitted(self) -> bool:
-        """Whether the record for this node id has this instance id. An announcement may be for an earlier node."""
+        """Whether the membership lists this instance id. A record without one may be for an earlier node."""
         member = self.members.by_id.get(self._node_id)
         return member is not None and member.instance_id == self._instance_id
 
     @property
     def is_non_member(self) -> bool:
-        """Whether this node has not yet applied the entry that admits its data directory."""
+        """Whether the applied membership lists this node neither as a member nor as a former member."""
         was_removed = (self._node_id, self._instance_id) in self.members.removed
         return not was_removed and not self._is_own(self.members.by_id.get(self._node_id))
 
     def _is_own(self, member: Member | None) -> bool:
-        """Return whether the record for this node id refers to this data directory.
+        """Return whether a member record has this node's instance id, or has none yet.
 
-        An absent member's record does not: another instance may have filled that placeholder and voted before this one.
+        A placeholder for an etcd voter never matches: another instance may have filled it and voted before this one.
         """
         return member is not None and member.instance_id in (0, self._instance_id) and not member.is_absent
 

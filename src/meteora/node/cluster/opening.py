@@ -34,7 +34,7 @@ class Opening:
         until all etcd voters of an in-place migration are promoted. An empty directory can join before that.
         """
         self.is_open = note_caught_up is None
-        """Whether the node serves clients. An open node never closes."""
+        """Whether the node is open to clients. Once True, it stays True for this run."""
         self._lifecycle = lifecycle
         self._catch_up = catch_up
         self._is_swapping = is_swapping

@@ -24,17 +24,17 @@ from meteora.storage.raft_log import RaftLog
 from meteora.transport.interface import Promises
 
 REPEAT_SECONDS: Final = 1.0
-"""Seconds between two reports of the same promises: the peer may have restarted."""
+"""Seconds between reports of an unchanged term and log position: the peer may have restarted."""
 
 
 def merged(one: Promises, other: Promises) -> Promises:
-    """Merge two records of one member's promises, keeping the highest values."""
+    """Merge two records of one member's acknowledged term and log position, keeping the latest."""
     term, accepted_index = max((one.term, one.accepted_index), (other.term, other.accepted_index))
     return Promises(term, max(one.committed_index, other.committed_index), accepted_index)
 
 
 class PromiseRecord:
-    """The promises of one node and its peers. Times are event loop times in seconds."""
+    """The term and log positions that a node and its peers have acknowledged. Times are event loop seconds."""
 
     def __init__(
         self, settings: NodeSettings, raw: RawNode, log: RaftLog, state_machine: StateMachine, membership: Membership
@@ -47,23 +47,23 @@ class PromiseRecord:
         self._known = dict(settings.known_promises)
         self._reported, self._repeat_at = Promises(), 0.0
         self._first_position: tuple[int, int] | None = raw.term, raw.last_index
-        """The term and last index at startup; None once this run can make promises."""
+        """The term and last index at startup; None once a peer has accepted this node's stream."""
 
     # The peers' promises
 
     def by_instance(self) -> dict[int, Promises]:
-        """Return the promises of the other members by their instance ids."""
+        """Return the other members' acknowledged terms and log positions, by instance id."""
         self._note_acknowledgements()
         instances = [member.instance_id for member in self._membership.members.by_id.values()]
         self._known = {each: self._known[each] for each in instances if each in self._known}
         return dict(self._known)
 
     def of(self, instance_id: int) -> Promises:
-        """Return the known promises of an instance."""
+        """Return the term and log position that an instance is known to have acknowledged."""
         return self.by_instance().get(instance_id, Promises())
 
     def note(self, peer: int, instance_id: int, promises: Promises) -> None:
-        """Record a peer's promises if that instance is a member."""
+        """Record a peer's acknowledged term and log position, if that instance is a member."""
         member = self._membership.members.by_id.get(peer)
         if instance_id and member is not None and member.instance_id == instance_id:
             self._known[instance_id] = merged(self._known.get(instance_id, promises), promises)
@@ -80,7 +80,7 @@ class PromiseRecord:
     # The node's own promises
 
     def check(self, now: float, report: Callable[[Promises], None]) -> None:
-        """Record followers' acknowledgements if this node is the leader, and report its promises when due."""
+        """Record followers' acknowledgements on the leader, and report this node's term and index when due."""
         self._note_acknowledgements()
         # Only durable entries are applied.
         own = Promises(self._log.hard_state.term, self._state_machine.applied_index)
@@ -89,7 +89,7 @@ class PromiseRecord:
             report(own)
 
     def ensure_kept(self, peer: int, promises: Promises) -> None:
-        """Raise `DirectoryDamaged` if this node's term or log is behind the promises that a peer recorded."""
+        """Raise `DirectoryDamaged` if this node's term or log is behind the position that a peer recorded for it."""
         term, last_index = self._first_position or (self._raw.term, self._raw.last_index)
         if last_index < promises.committed_index or (term, last_index) < (promises.term, promises.accepted_index):
             index = max(promises.committed_index, promises.accepted_index)
@@ -102,7 +102,7 @@ class PromiseRecord:
             )
 
     def note_welcome(self) -> None:
-        """Record that this run can now make promises.
+        """Record that a peer has accepted this node's stream, so that this node can now acknowledge entries.
 
         Until then, checks use the position at startup, because newly received terms and entries would hide a gap.
         """

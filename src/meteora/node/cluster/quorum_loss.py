@@ -1,7 +1,7 @@
 """The quorum loss warning, which names the unreachable voters, the last log entry and the remedy.
 
 When other members stop because their data directories are old copies, the member with the newest data keeps running.
-Only this warning gives the operator its log position.
+This warning gives the operator its log position.
 """
 
 import asyncio
@@ -16,7 +16,7 @@ from meteora.raft.errors import InvariantViolation
 from meteora.storage.raft_log import RaftLog
 
 WARN_AFTER_TIMEOUTS: Final = 5
-"""Election timeouts without a leader before the first warning. An election takes one or two."""
+"""Election timeouts without a leader before the first warning. An election usually takes one or two."""
 
 REPEAT_SECONDS: Final = 60.0
 """Seconds between two warnings."""
@@ -31,7 +31,7 @@ def end_of(log: RaftLog) -> str:
 
 
 def log_invariant_violation(log: RaftLog, failed: "asyncio.Future[None]") -> None:
-    """Log the last log position after a Raft invariant violation, which old copies on a quorum can cause."""
+    """Log the last log position after a Raft invariant violation, which outdated data directories can cause."""
     if not failed.cancelled() and isinstance(failed.exception(), InvariantViolation):
         _log.error("Raft invariant violated", position=end_of(log))
 

@@ -32,7 +32,7 @@ class Releases:
         self._node_id = node_id
         self._known: dict[int, tuple[int, Release]] = {node_id: (instance_id, own)}
         self._proposed = (0, 0)
-        """The term and the level of this node's last proposal."""
+        """The term and the level of this node's last feature level proposal."""
 
     def note(self, sender: int, instance_id: int, release: Release, members: Members) -> None:
         """Record the release that a node reported when it opened its stream."""
@@ -43,7 +43,7 @@ class Releases:
             self._known[sender] = (instance_id, release)
 
     def common_level(self, members: Members, heard: Set[int]) -> int:
-        """Return the highest level that all members support; 0 unless all of them are in `heard`."""
+        """Return the highest level that all members are known to support; 0 unless all of them are in `heard`."""
         if not members.by_id or not members.by_id.keys() <= heard:
             return 0
         releases = [self._of(each, member.instance_id) for each, member in members.by_id.items()]
@@ -107,7 +107,7 @@ class FeatureLevel:
 
     @property
     def older_members(self) -> str:
-        """A description of the members that keep the level below `supported`; empty if there are none."""
+        """A description of the members that are not known to support this node's highest level; empty if none."""
         return self._releases.older_than(self._own.level, self._membership.members)
 
     def ensure(self, level: int) -> None:
@@ -125,7 +125,7 @@ class FeatureLevel:
             self.raised.set()
 
     def propose_next(self) -> None:
-        """Propose the highest level that all members support, if this node is the leader."""
+        """On the leader, propose a higher feature level once all members are active and support it."""
         if not self._raw.leads or self._own.level <= self.upcoming:
             return
         level = self._releases.common_level(self._membership.members, self._raw.heard)

@@ -34,7 +34,7 @@ class Removal(Enum):
     WHILE_RUNNING = "while running"
     """The node was a member during this run."""
     WHILE_DOWN = "while down"
-    """The node has not known a leader during this run, so it is assumed to have been removed before it started."""
+    """The node is assumed to have been removed before it started."""
 
 
 class OwnRemoval:
@@ -46,7 +46,7 @@ class OwnRemoval:
         self._loop = asyncio.get_running_loop()
         self._check_at = 0.0
         self._refused_by: set[int] = set()
-        """The members that have applied the removal."""
+        """The peers that are known to have applied the removal."""
         self.is_applied = False
         """Whether this node has applied its removal."""
         self.over: asyncio.Future[Removal] = self._loop.create_future()
@@ -65,7 +65,7 @@ class OwnRemoval:
         return True
 
     def refused_by(self, peer: int, refusal: Refusal, detail: str, members: Configuration) -> None:
-        """Record that a peer refuses this node's messages. `members` is this node's current configuration."""
+        """Count a peer's refusal if it reports this node's removal. `members` is this node's configuration."""
         if refusal not in REMOVALS or self.over.done():
             return
         if not self.is_applied:

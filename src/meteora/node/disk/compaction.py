@@ -1,8 +1,8 @@
 """Raft log compaction: drops entries that the flushed state covers, unless followers may need them.
 
-The log keeps the last `catchup_entries`, but reaches back at most `KEPT_FLUSHES` state flushes. It also keeps all
-entries after a snapshot that is being created, sent or cached. A node that is low on disk space keeps no entries for
-followers that are down, provided that it has space for a snapshot.
+The log keeps `catchup_entries` before the flushed index, but reaches back at most `KEPT_FLUSHES` state flushes. It also
+keeps the entries after a snapshot that is being created or is cached for sending. A node that is low on disk space
+keeps no entries for followers that are down, provided that it has space for a snapshot.
 """
 
 import asyncio
@@ -15,8 +15,8 @@ from meteora.state.database import StateDatabase
 from meteora.storage.raft_log import RaftLog
 
 KEPT_FLUSHES: Final = 8
-"""Maximum state flushes that the log spans, because entries can be large. Flushes are half of `REPLAY_BOUND_BYTES`
-apart, so the log keeps about 256 MiB.
+"""Number of state flushes for which catch-up entries are kept, because entries can be large. A flush is due after half
+of `REPLAY_BOUND_BYTES`, so this is about 256 MiB of entries.
 """
 
 LOG_BYTES_PER_FLUSH: Final = 64 * 1024 * 1024

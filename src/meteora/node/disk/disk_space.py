@@ -1,7 +1,7 @@
 """Disk space alarms: the storage quota and the minimum free space.
 
-Each member measures its disk once a second and reports the result to its peers. While a voter is low on space, all
-members reject puts. Reads and deletes continue.
+A member with either limit measures its disk once a second and reports the result to its peers. While a voter is low on
+space, all members reject puts, except those that may use the reserve (`RESERVE_BYTES`). Reads and deletes continue.
 
 Rules:
 
@@ -27,7 +27,7 @@ from meteora.storage.disk_space import DiskSpace
 from meteora.transport.interface import DiskUsage
 
 CHECK_SECONDS: Final = 1.0
-"""Seconds between measurements. A node writes less than the minimum free space in this time."""
+"""Seconds between measurements. The minimum free space must cover a node's writes during this time."""
 
 FORGOTTEN_SECONDS: Final = 10.0
 """Seconds after which a member's last report expires. This tolerates several lost reports."""
@@ -40,8 +40,8 @@ DISK_CLEARED_AT: Final = 1.25
 
 LEAST_FREE_BYTES: Final = 256 << 20
 MOST_FREE_BYTES: Final = 1 << 30
-"""Bounds of the default minimum free space, which is 5% of the disk. Even without new requests, a node can write about
-200 MiB for accepted writes, a flush and RocksDB compaction. It never needs more than the upper bound.
+"""Bounds of the default minimum free space, which is 5% of the disk, before the `SMALL_DISK_SHARE` cap. Even without
+new requests, a node can write about 200 MiB for accepted writes, a flush and RocksDB compaction.
 """
 
 SMALL_DISK_SHARE: Final = 4
@@ -84,7 +84,7 @@ class SpaceMonitor:
         self._min_free_bytes = min_free_bytes
         self.own = DiskUsage(quota_bytes=quota_bytes, min_free_bytes=min_free_bytes or 0)
         self.alarms: tuple[Alarm, ...] = ()
-        """The active space alarms. Puts are rejected while there are any."""
+        """The active space alarms. Ordinary puts are rejected while there are any."""
         self._others: dict[int, tuple[float, DiskUsage]] = {}
         """The arrival time and content of each peer's last report."""
         self._due_at = 0.0
@@ -134,7 +134,7 @@ class SpaceMonitor:
 
     @property
     def is_voter_short(self) -> bool:
-        """Whether any voter has measured a shortage."""
+        """Whether any voter is known to be over its quota or low on disk space."""
         return any(alarm.shortage is not Shortage.RAISED for alarm in self.alarms)
 
     @property
@@ -147,7 +147,10 @@ class SpaceMonitor:
         return 0 if self.is_short else self.free_bytes - self.own.min_free_bytes
 
     def fullest_disk(self) -> tuple[int, int] | None:
-        """Return (free bytes, node id) of the fullest disk whose free space is under twice its state size, or None."""
+        """Return (free bytes, node id) of the known disk with the least free space, or None.
+
+        Only disks whose free space is under twice their state size count.
+        """
         usages = {member: usage for member, (_, usage) in self._others.items()} | {self._node_id: self.own}
         tight = (
             (each.free_bytes, member)
@@ -212,7 +215,7 @@ class SpaceMonitor:
         return True
 
     def has_disk_space(self, member: int) -> bool:
-        """Return whether another member has reported that its disk has enough free space."""
+        """Return whether another member has a current usage report that shows no low disk space."""
         return member in self._others and not self._others[member][1].is_disk_low
 
 
@@ -241,7 +244,7 @@ class SpaceUpkeep:
 
     @property
     def alarms(self) -> tuple[Alarm, ...]:
-        """The active space alarms. Puts are rejected while there are any."""
+        """The active space alarms. Ordinary puts are rejected while there are any."""
         return self._monitor.alarms
 
     def measure_if_due(self, now: float, send_report: Callable[[DiskUsage], None]) -> None:

@@ -14,8 +14,8 @@ from meteora.state.keyspace.store import HistorySize, Revisions
 from meteora.state.timeline import Mark, first_from
 
 COMPACTION_SECONDS: Final = 10.0
-"""Seconds between compactions, capped at a tenth of the retention. Each one leaves a range tombstone that reads must
-skip until the next RocksDB compaction.
+"""Seconds between regular history compactions, capped at a tenth of the retention. Each one leaves a range tombstone
+that reads must skip until the next RocksDB compaction.
 """
 
 QUOTA_SHARE: Final = 4
@@ -69,7 +69,7 @@ class History:
         if self._checked_at <= now < self._checked_at + pause_seconds:
             return None
         self._checked_at = now
-        # Changes since the last check are kept regardless of their size.
+        # Changes from the last `pause_seconds` are kept regardless of their size.
         old = _marks_until(marks, now - pause_seconds)
         begin = max(self._expired(now, old, revisions.latest), revisions.compacted)
         if self._cut is not None and (begin > self._cut[1] or 0 < kept_seconds <= now - self._cut[0]):
@@ -87,7 +87,7 @@ class History:
         return begin if begin > revisions.compacted else None
 
     def _expired(self, now: float, marks: list[Mark], latest: int) -> int:
-        """Return the oldest revision that the retention needs, but none after the last of `marks`."""
+        """Return the oldest revision to retain, capped at the last revision in `marks`. 0 or less retains all."""
         seconds, count = self.retention
         if seconds:
             marks = _marks_until(marks, now - seconds)

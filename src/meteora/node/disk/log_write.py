@@ -9,7 +9,7 @@ from meteora.observability.logs import get_logger
 from meteora.raft import Entry
 
 SLOW_DISK_SECONDS: Final = 1.0
-"""Seconds after which a log write counts as slow. A leader also transfers leadership after an election timeout."""
+"""Seconds after which a log write counts as slow, not counting an allowance for its size."""
 
 SLOW_DISK_BYTES_PER_SECOND: Final = 8 << 20
 """Assumed throughput of a slow disk, which gives large writes extra time."""

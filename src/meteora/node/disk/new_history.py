@@ -79,7 +79,7 @@ async def _cut_log(log: RaftLog, state_machine: StateMachine) -> None:
 
 
 def first_revision(state_machine: StateMachine, bump: Bump) -> int:
-    """Return the first revision of a new history for this state. See `Bump.above` for errors."""
+    """Return the revision to which a restore or recovery bumps this state. See `Bump.above` for errors."""
     revisions = state_machine.revisions()
     return bump.above(0 if revisions is None else revisions.latest)
 

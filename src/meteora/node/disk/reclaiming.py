@@ -28,7 +28,7 @@ REMOVED_SHARE_NEAR_QUOTA: Final = 1 / 100
 """The lower threshold that replaces `REMOVED_SHARE` once the state exceeds `NEAR_QUOTA` of the quota."""
 
 PAUSE_FACTOR: Final = 9
-"""Pause after a compaction, as a multiple of its duration. A node that is short of space pauses for only a second."""
+"""Pause after a full compaction, as a multiple of its duration. In a space shortage, the pause is one second."""
 
 MANY_DELETIONS: Final = 5_000
 """Minimum tombstones that justify a compaction. A scan skips this many in 2 ms."""
@@ -61,11 +61,11 @@ class Reclaiming:
         self._is_in_progress = False
         self._was_short = False
         self._merged_bytes = 0
-        """Bytes of history removed before the last compaction. Unknown at startup, so assumed to be 0."""
+        """Bytes of history removed before the last full compaction. Unknown at startup, so assumed to be 0."""
         self._urgent_at = self._usual_at = 0.0
-        """Earliest time of the next compaction, with and without a space shortage."""
+        """End of the pause after a full compaction, with and without a space shortage."""
         self._is_blocked = False
-        """Whether the last compaction lacked disk space."""
+        """Whether the last full compaction lacked disk space."""
         self._compacted_deletions = -sum(table.deletions for table in state_machine.database.rocks.tables())
         """The deletion count at the last compaction. It starts negative to account for tombstones found at startup."""
         self._deletions_at = -math.inf

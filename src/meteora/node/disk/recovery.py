@@ -52,7 +52,7 @@ def replay(log: RaftLog, state_machine: StateMachine) -> int:
 
 
 def apply_entries(entries: Iterable[Entry], state_machine: StateMachine) -> None:
-    """Apply the entries that follow the state, whether or not they are committed; blocks."""
+    """Apply the entries after the applied index, whether or not they are committed. Blocks."""
     for run in _runs(entries):
         _apply(run, state_machine)
 

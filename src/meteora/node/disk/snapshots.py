@@ -90,7 +90,7 @@ class OutgoingSnapshots:
         """The number of snapshots created."""
         self._users = 0
         self._used_at = inf
-        """When the snapshot's files were last used; infinity if there are none."""
+        """Event loop time at which the last transfer ended; infinity if none has since startup or the last cleanup."""
         self._changed = asyncio.Condition()
         self.held_index: float = inf
         """The index after which the log must keep entries for the snapshot's receivers; infinity without a snapshot."""
@@ -178,7 +178,7 @@ class Incoming:
 
     @property
     def is_complete(self) -> bool:
-        """Whether all chunks have been received."""
+        """Whether all chunks have been received and this snapshot is still the current one."""
         return self._is_current_snapshot and self._receiver.is_complete
 
     @property
@@ -287,7 +287,7 @@ class Snapshots:
         self.incoming.settled()
 
     def abandon(self) -> None:
-        """Abort snapshot work in progress because the node is stopping."""
+        """Abort the database's background work, including snapshots, because the node is stopping."""
         self._state_machine.database.abandon()
 
 

@@ -44,7 +44,7 @@ GONE: Final = -1
 """Remaining TTL sentinel: the lease does not exist."""
 
 LEASES_PER_BATCH: Final = 2_000
-"""Maximum leases checked or taken over per batch, which takes a few milliseconds."""
+"""Maximum leases checked per batch, and maximum taken over. A batch takes a few milliseconds."""
 
 EXPIRED_PER_COMMAND: Final = 50
 """Maximum leases that one command expires. Applying it blocks the event loop for a few milliseconds."""
@@ -97,7 +97,7 @@ class Leases:
         self._applied_term = state_machine.applied_term
         self._term_began_at = 0.0
         self._last_term_seconds = 0.0
-        """The observed duration in seconds of the term before `_applied_term`."""
+        """Lease clock seconds between the last two changes of `_applied_term`: the previous term's duration."""
         self._counted: tuple[Mapping[int, Lease], dict[int, float]] = (state_machine.leases, {})
         """The state's lease table, and the `_recorded_ends` that belong to it."""
         self._to_take_over: Iterator[int] = iter(())
@@ -110,7 +110,7 @@ class Leases:
         self._to_record: dict[int, int] = {}
         """Remaining seconds to record, by lease. 0 clears the record, which restores the full TTL."""
         self._clearing_records: set[int] = set()
-        """Leases whose record is being cleared."""
+        """Leases whose recorded remaining TTL is being cleared."""
         self._revoked_by: dict[int, int] = {}
         """For each lease that this leader has proposed to revoke, the index by which that is applied."""
         self._timed_entry = (0, self._ticked_at)
@@ -147,7 +147,7 @@ class Leases:
             self._is_log_slow = True
 
     def _rewind_to_last_contact(self) -> None:
-        """Rewind the lease clock to the last contact if the leader has changed or is lost."""
+        """Rewind the lease clock to the last leader or quorum contact if the term or the leader has changed."""
         leadership = (self._raw.term, self._raw.leader_id)
         if leadership != self._leadership:
             self._leadership, self._time = leadership, self._last_contact_at
@@ -195,7 +195,7 @@ class Leases:
         self._clearing_records.clear()
 
     def _recorded_ends(self) -> dict[int, float]:
-        """Return the expiry times of the leases whose records this node has applied."""
+        """Return the expiry times that follow from the applied remaining-TTL checkpoints, by lease."""
         if self._counted[0] is not self._state_machine.leases:
             # A snapshot has replaced the state, and may have skipped renewals.
             self._counted = (self._state_machine.leases, {})
@@ -266,7 +266,10 @@ class Leases:
     # Requests
 
     def has_ample_time(self, lease: int) -> bool:
-        """Return whether the local state shows that a lease is far from expiry. Works on any node."""
+        """Return whether a lease has a TTL of at least `AMPLE_TTL_SECONDS` and no recorded remaining TTL.
+
+        Such a lease is usually far from expiry. Works on any node.
+        """
         found = self._state_machine.leases.get(lease)
         return found is not None and found.ttl_seconds >= AMPLE_TTL_SECONDS and not found.remaining_seconds
 

@@ -25,7 +25,7 @@ RECORDED_AFTER: Final = 0.4
 
 MIN_RECORDED_AFTER_SECONDS: Final = 1.0
 MAX_RECORDED_AFTER_SECONDS: Final = 60.0
-"""Bounds of the delay before a record. Records have a resolution of one second."""
+"""Bounds of the delay before a remaining TTL is recorded. Recorded TTLs have a resolution of one second."""
 
 
 class Due(NamedTuple):
@@ -64,7 +64,7 @@ class LeaseTimes:
         self._add(lease, times, now, now + _recorded_after(times.ttl_seconds))
 
     def take_over(self, lease: int, times: Lease, recorded_end: float = math.inf) -> None:
-        """Start tracking a lease from an earlier term. `recorded_end` is its expiry time from a record, if any."""
+        """Start tracking a lease from an earlier term. `recorded_end` is its checkpointed expiry time, if any."""
         now = self._began_at
         is_urgent = self._is_unsteady(times.ttl_seconds) and recorded_end == math.inf
         self._add(lease, times, now, now if is_urgent else self._next_record(times.ttl_seconds, now), recorded_end)
@@ -132,7 +132,7 @@ class LeaseTimes:
         return Due(over, to_record, has_more=False)
 
     def _is_unsteady(self, ttl_seconds: int) -> bool:
-        """Return whether the previous term may have been too short to record a lease with this TTL."""
+        """Return whether the previous term may have been too short to checkpoint a lease with this TTL."""
         return self._last_term_seconds < 2 * _recorded_after(ttl_seconds)
 
     def _next_record(self, ttl_seconds: int, now: float) -> float:

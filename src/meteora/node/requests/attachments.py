@@ -11,19 +11,19 @@ from meteora.state.command import CommandKind, decode_batch, transaction_in
 from meteora.state.keyspace.transaction import Put, parts_of
 
 STEP_BYTES: Final = 1 << 20
-"""Bytes of entries after which a step of the search ends."""
+"""Bytes of entries to decode per event loop iteration; the last entry may exceed the limit."""
 
 
 class Attachments:
-    """An index of one node's backlog, built on demand."""
+    """An index of the lease attachments in committed, unapplied entries, built on demand."""
 
     def __init__(self, raw: RawNode) -> None:
         self._raw = raw
         self._searched_index = 0
         self._last_indexes: dict[int, int] = {}
-        """By lease, the index of the last searched entry that puts a key with that lease."""
+        """By lease, the index of the last searched entry that may put a key with that lease."""
         self._copy_index = 0
-        """The last searched entry that copies keys, which may have any lease."""
+        """The index of the last searched entry that imports keys, which may have any lease."""
         self._may_step = True
 
     def are_applied(self, lease: int, index: int, applied: int) -> bool:

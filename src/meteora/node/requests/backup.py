@@ -21,7 +21,7 @@ class Piece(NamedTuple):
 
 
 async def backup_pieces(scan: StateScan, cluster_id: int, node_id: int) -> AsyncGenerator[Piece, None]:
-    """Yield the backup file in chunks, with at most two in memory. See `StateScan.page` for errors."""
+    """Yield the backup file in chunks, one scan page at a time. See `StateScan.page` for errors."""
     backup = _Backup()
     yield Piece(backup.writer.begin(new_header(cluster_id, node_id)), 0)
     while (piece := await scan.page(backup.add)) is not None:

@@ -21,14 +21,14 @@ MAX_BARRIERS: Final = 256
 
 
 class Barriers:
-    """The barriers of one run of a node. Times are event loop times in seconds."""
+    """The no-op proposals with which a node detects lost writes. Times are event loop times in seconds."""
 
     def __init__(self, run_id: int) -> None:
         """Derive the key and numbers from the random `run_id`, to avoid collisions with users and other nodes."""
         self._key = b"\x00barrier %016x" % run_id
         self._number = run_id >> 1
         self.in_flight: deque[tuple[int, float]] = deque(maxlen=MAX_BARRIERS)
-        """The number and the time of each barrier, oldest first."""
+        """The sequence number and send time of each in-flight barrier, oldest first."""
         self.sent_at = -math.inf
         self.is_due = False
 
@@ -40,7 +40,7 @@ class Barriers:
         return Command(CommandKind.DELETE, 0, self._number, 0, False, self._key)
 
     def applied(self, results: Iterable[Applied]) -> float | None:
-        """Return the time up to which all unapplied writes are lost; None if the results include no barrier."""
+        """Return the send time up to which unapplied writes are lost; None if `results` has no in-flight barrier."""
         numbers = {result.sequence for result in results if not result.client_id}
         times = [sent_at for number, sent_at in self.in_flight if number in numbers]
         if not times:

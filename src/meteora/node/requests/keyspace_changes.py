@@ -28,8 +28,8 @@ SMALL_DELETION_BYTES: Final = 1 << 20
 """Bytes of history that a delete may create regardless of free disk space."""
 
 MAX_TRANSACTION_BYTES: Final = HIGHEST_MAX_REQUEST_BYTES + MAX_KEY_BYTES
-"""Maximum bytes of an encoded transaction or copy that members accept from each other. Each operation is larger when
-encoded than in a request.
+"""Maximum bytes of an encoded transaction or import that a node proposes. An operation can be larger when encoded than
+in a request.
 """
 
 _T = TypeVar("_T")
@@ -40,8 +40,8 @@ Written = asyncio.Future[WriteResult | None]
 class KeyspaceChanges:
     """One node's interface for keyspace writes.
 
-    The methods raise the errors of `Node.write`, and `ChangeRefused` if the feature level has no revisions. A retry
-    with the same request id gets the original result.
+    Writes raise the errors of `Node.write`, and `ChangeRefused` below `LEVEL_OF_REVISIONS`. A retry with the same
+    request id gets the original result while that is retained.
     """
 
     def __init__(
@@ -119,7 +119,7 @@ class KeyspaceChanges:
     async def _ensure_history_fits(
         self, ranges: list[tuple[bytes, bytes]], deadline: float, request_id: RequestId | None, client: Client
     ) -> None:
-        """Reject a delete whose history would fill a disk. That node would fail, and again on every restart."""
+        """Reject a delete whose history could fill a disk. That node would fail, and fail again on every restart."""
         fullest = self._space.fullest_disk()
         if fullest is None:
             return
@@ -211,7 +211,7 @@ class KeyspaceChanges:
         needs_space: bool = False,
         client: Client = None,
     ) -> WriteResult:
-        """Apply a command that requires the feature level of revisions, and return its result."""
+        """Apply a command that requires `LEVEL_OF_REVISIONS`, and return its result."""
         self._ensure_accepted(request_id, needs_space=needs_space)
         result = await self._begin(kind, value, deadline, request_id, client=client)
         if result is None and request_id is not None:
@@ -234,7 +234,7 @@ async def before_retry(read: Callable[[], Awaitable[_T]]) -> _T:
 
 
 def seen(result: WriteResult | None) -> WriteResult:
-    """Return the result of a write. Raises `OutcomeUnknown` if this node has not seen it applied."""
+    """Return the result of a write. Raises `OutcomeUnknown` if it is None."""
     if result is None:
         raise OutcomeUnknown(
             "the write was applied, but its result is unavailable: this node received it in a snapshot"

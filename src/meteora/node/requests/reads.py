@@ -21,11 +21,15 @@ from meteora.state.keyspace.reader import KeyspaceQuery, PendingRead, claim_of
 T = TypeVar("T")
 
 MAX_PENDING_READS = 65_536
-"""Maximum pending reads: several hundred times the number that saturates a CPU core. More would only add latency."""
+"""Limit on pending reads, not counting the reserve of `meteora.fairness`. It is several hundred times the number that
+saturates a CPU core. More would only add latency.
+"""
 
 LONG_KEY_BYTES = 1024
 MAX_LONG_KEYS_BYTES = 64 << 20
-"""Maximum total bytes of pending keys longer than `LONG_KEY_BYTES`. `MAX_PENDING_READS` bounds shorter keys."""
+"""Limit on the total bytes of pending keys longer than `LONG_KEY_BYTES`, not counting the reserve of
+`meteora.fairness`. `MAX_PENDING_READS` bounds shorter keys.
+"""
 
 _CONTEXT = struct.Struct(">QQQ")
 
@@ -33,8 +37,8 @@ _CONTEXT = struct.Struct(">QQQ")
 class ReadRounds:
     """This node's pending reads.
 
-    A read waits for a round to start, then for the read index, then for that index to be applied, and finally in the
-    fair queue. Deadlines are enforced even if the disk hangs.
+    A linearizable read waits for a ReadIndex round to start, then for the read index, then for that index to be
+    applied, and finally in the fair queue. Deadlines are enforced even if the disk hangs.
     """
 
     def __init__(
@@ -46,7 +50,7 @@ class ReadRounds:
         self._node_id = node_id
         self._run_id = run_id
         self.rounds = 0
-        """The number of rounds started."""
+        """The number of ReadIndex rounds started."""
         self._waiting: list[PendingRead] = []
         self._asked: dict[bytes, list[PendingRead]] = {}
         """The reads of unconfirmed rounds by ReadIndex context, oldest first."""
@@ -55,7 +59,7 @@ class ReadRounds:
         """Whether the last ReadIndex request is outstanding and has not timed out."""
         self._confirmed: list[tuple[int, list[PendingRead]]] = []
         self._due = FairQueue(claim_of)
-        """The reads whose index is applied."""
+        """The reads that are ready to run: serializable ones, and those whose read index is applied."""
         self._confirmations: list[tuple[int, asyncio.Future[int]]] = []
         """The futures of `add_confirmation`, each with the number of its round."""
         self._count = 0
@@ -76,7 +80,7 @@ class ReadRounds:
     ) -> asyncio.Future[bytes | None]:
         """Queue a read, and return the future of its value. Raises `Overloaded` if too many are pending.
 
-        A serializable read waits for no round.
+        A serializable read skips the ReadIndex round.
         """
         return self._queue(key, None, deadline, serializable, client)
 
@@ -120,7 +124,7 @@ class ReadRounds:
         return result
 
     def _count_long_key(self, read: PendingRead) -> None:
-        """Account for a long key until its read completes. Raises `Overloaded` above the limit."""
+        """Account for a long key until its read completes. Raises `Overloaded` if there is no capacity for it."""
         size_bytes = len(read.key)
         total_bytes = self._long_keys_bytes + size_bytes
         if total_bytes > MAX_LONG_KEYS_BYTES and not self._held_key_bytes.admit(
@@ -136,7 +140,7 @@ class ReadRounds:
 
     @property
     def has_waiting(self) -> bool:
-        """Whether reads wait for a round that has not begun."""
+        """Whether any reads are waiting for the next ReadIndex round."""
         return bool(self._waiting)
 
     @property
@@ -188,7 +192,7 @@ class ReadRounds:
             self._is_answer_due = False
 
     def release(self, applied: int, run: Callable[[list[PendingRead]], list[PendingRead]]) -> bool:
-        """Pass the reads whose index is applied to `run`, which returns those it has not started.
+        """Pass the reads that are ready to `run`, which returns those it has not started.
 
         Return whether any of them remain queued.
         """

@@ -46,7 +46,7 @@ class Rights:
         self._attachments = Attachments(raw)
         self._searched_index = 0
         self._change_index = 0
-        """The last entry up to `_searched_index` that is known to change permissions."""
+        """The index of the last entry up to `_searched_index` that is known to change permissions."""
         self._term = 0
         """The term in which this leader has authorized a write without a ReadIndex round; otherwise 0."""
         self.holds_writes = False
@@ -60,7 +60,10 @@ class Rights:
         return True
 
     def _knows_its_term(self) -> bool:
-        """Return whether this node is the leader and has applied all committed permission changes."""
+        """Return whether this node is the leader and has applied all committed permission changes.
+
+        That is certain only after it has applied an entry of its own term.
+        """
         raw = self._raw
         return raw.leads and self._state_machine.applied_term == raw.term and self._are_applied(raw.commit_index)
 
@@ -144,7 +147,7 @@ class Rights:
 
 
 def changes_permissions(entry: Entry) -> bool:
-    """Return whether an entry changes auth data other than tokens. Most entries need no decoding."""
+    """Return whether an entry may change auth data other than tokens. Most entries need no decoding."""
     if entry.kind is not EntryKind.COMMAND or not has_kind(entry.data, CommandKind.CHANGE_USERS):
         return False
     try:

@@ -23,7 +23,7 @@ _T = TypeVar("_T")
 
 
 class Scans:
-    """The scheduler that allows one scan at a time and starts it once the state is up to date."""
+    """The entry point for state scans, which allows one scan at a time."""
 
     def __init__(
         self,
@@ -46,8 +46,8 @@ class Scans:
         """Scan the records of all kinds, including all writes acknowledged before the call.
 
         With `serializable`, scan the local, possibly stale state. The deadline (event loop time) applies only to the
-        start of the scan. Raises `Overloaded` during another scan. Raises `NotApplied` if there is no leader, or if the
-        state is replaced or the node stops during the scan.
+        start of the scan. Raises `Overloaded` during another scan. Raises `NotApplied` if the node has no state or
+        can't catch up in time, or if the state is replaced or the node stops during the scan.
         """
         return self._opened(self._state_machine.database.scan, deadline, serializable=serializable)
 

@@ -4,7 +4,8 @@ A completed linearizable read proves that the state has all writes acknowledged 
 (`meteora.node.requests.reads`). So a node periodically sends a probe: a linearizable read without a key. Heartbeats
 prove less: their sender may have been deposed unknowingly, and their commit index is capped at the follower's log.
 
-The reported age is never too low, even if messages are lost or delayed. It can be too high by about `PROBE_SECONDS`.
+The reported age is never too low, even if messages are lost or delayed. While probes succeed promptly, it can be too
+high by about `PROBE_SECONDS`.
 """
 
 import asyncio
@@ -19,12 +20,12 @@ from meteora.node.requests.reads import ReadRounds
 from meteora.state.machine import StateMachine
 
 PROBE_SECONDS, BUSY_PROBE_SECONDS = 1.0, 0.02
-"""Minimum seconds between probes, without and with stale reads. Each probe is a ReadIndex request to the leader."""
+"""Minimum seconds between periodic probes, and between probes that stale reads trigger. A probe is a linearizable read
+without a key.
+"""
 
 BEHIND_SECONDS = 3.0
-"""State age in seconds above which a node catches up before it rejects a caller. This allows for one lost and one late
-probe.
-"""
+"""State age in seconds above which a node counts as behind. This allows for one lost and one late probe."""
 
 
 class AppliedState:

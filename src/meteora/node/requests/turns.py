@@ -1,15 +1,14 @@
-"""The leader's queue of members that want to change users or roles.
+"""The leader's FIFO lock for members that want to change users or roles.
 
-A change applies only at the auth revision that it was based on. Without taking turns, the member nearest to the leader
-would win every race. Turns only provide fairness: a change is just as safe without a turn, or after its turn has
-expired.
+A change applies only at the auth revision that it was based on. Without the lock, the member nearest to the leader
+would win every race. The lock only provides fairness: a change is just as safe without it, or after it has expired.
 """
 
 import asyncio
 from typing import Final
 
 TURN_SECONDS: Final = 2.0
-"""Seconds after which a turn expires, because its member may have failed. The member's change continues."""
+"""Seconds after which the lock expires, because its holder may have failed. The holder's change continues."""
 
 
 class Turns:
@@ -21,14 +20,14 @@ class Turns:
         self._holder = 0
 
     async def take(self, node_id: int) -> None:
-        """Wait for a member's turn. If the member is the current holder, it moves to the end of the queue."""
+        """Acquire the lock for a member. If the member already holds it, it moves to the end of the queue."""
         self.end(node_id)
         await self._lock.acquire()
         self._holder = node_id
         self._expiry = asyncio.get_running_loop().call_later(TURN_SECONDS, self.end, node_id)
 
     def end(self, node_id: int) -> None:
-        """End a member's turn, if it has one."""
+        """Release the lock if this member holds it."""
         if self._expiry is not None and self._holder == node_id:
             self._expiry.cancel()
             self._expiry = None

@@ -5,7 +5,8 @@ when *this* node applies the command, whichever node was the leader. A proposal 
 the same request id after a leader change, or after a barrier has shown the loss (`meteora.node.requests.barriers`). The
 state machine applies it only once.
 
-A write that times out was certainly not applied if it was never proposed. Otherwise its outcome is unknown.
+A write that times out was certainly not applied if it was never proposed and is not a retry. Otherwise its outcome is
+unknown.
 
 The log and the peer connections are FIFO, so a node limits its proposals to about `MAX_IN_FLIGHT_BYTES`. Other writes
 stay in the queue, which is fair among clients. An abandoned write counts as in flight until it is applied or lost, so
@@ -29,13 +30,17 @@ from meteora.state.result import Applied, Outcome, WriteResult
 from meteora.state.sessions import MAX_WINDOW
 
 MAX_PENDING_WRITES = 16_384
-"""Maximum pending writes: several hundred times the number that saturates the disk. More would only add latency."""
+"""Limit on pending writes, not counting the reserve of `meteora.fairness`. It is several hundred times the number that
+saturates the disk. More would only add latency.
+"""
 
 MAX_PENDING_BYTES = 64 << 20
-"""Maximum bytes of encoded pending commands."""
+"""Limit on the bytes of encoded pending commands, not counting the reserve of `meteora.fairness`."""
 
 MAX_BATCH_BYTES = 1 << 20
-"""Bytes of commands per proposal. One message carries them, and applying them blocks the event loop."""
+"""Maximum bytes of commands per proposal, unless a single command is larger. One message carries them, and applying
+them blocks the event loop.
+"""
 
 MAX_IN_FLIGHT_BYTES = 4 * MAX_BATCH_BYTES
 """In-flight bytes at which the node stops proposing. Four batches fill the pipeline: the link to the leader, its disk,
@@ -107,7 +112,7 @@ class PendingWrite:
         return not self.result.done() or (self.retries is not None and any(not each.done() for each in self.retries))
 
     def is_in_flight_since(self, time: float) -> bool:
-        """Return whether the write left the queue at this time or before, and has not returned to it."""
+        """Return whether the write was proposed at or before `time` and has not been requeued."""
         return not self.is_queued and self.sent_at is not None and self.sent_at <= time
 
     def answer(self, result: WriteResult | None) -> None:
@@ -158,7 +163,9 @@ class PendingWrites:
         self.refusal = ""
         """Why puts are refused; empty if they are accepted."""
         self.failed = 0
-        """The number of rejected or failed writes, excluding cancellations, conflicts and reused request ids."""
+        """The number of writes that timed out, were aborted, had an expired session, or were rejected for overload or
+        space.
+        """
 
     def __len__(self) -> int:
         return self._count
@@ -230,12 +237,12 @@ class PendingWrites:
         return Overloaded(f"{pending}: try again later")
 
     def ensure_space(self, *, is_retry: bool) -> None:
-        """Raise `NoRoom` during a space alarm, or `OutcomeUnknown` if the write is a retry."""
+        """During a space alarm, raise `NoRoom` for a first attempt and `OutcomeUnknown` for a retry."""
         if self.refusal:
             raise self.no_room(self.refusal, is_retry=is_retry)
 
     def no_room(self, why: str, *, is_retry: bool) -> RequestError:
-        """Return the error for a write that lacks disk space, and count it."""
+        """Return the error for a write that a space check rejects, and count it."""
         self.failed += 1
         if is_retry:
             return OutcomeUnknown(
@@ -330,7 +337,7 @@ class PendingWrites:
         return any(write.is_in_flight_since(since) for write in writes)
 
     def resend(self, not_since: float) -> None:
-        """Treat the unapplied writes that were sent at `not_since` or before as lost, and queue them first."""
+        """Treat the in-flight writes sent at or before `not_since` as lost. Requeue pending ones at the front."""
         for key in [key for key, write in self._abandoned.items() if write.is_in_flight_since(not_since)]:
             self._in_flight_bytes -= self._abandoned.pop(key).cost_bytes
         late = []
@@ -402,7 +409,7 @@ def _claim_of(write: PendingWrite) -> tuple[Client, int]:
 
 
 def _is_same(command: Command, other: Command) -> bool:
-    """Return whether two commands are the same write. Each attempt of a grant may pick a new lease id."""
+    """Return whether two commands have the same kind and value. Any two grants match: lease ids may differ."""
     return command.kind is other.kind and (command.kind is CommandKind.GRANT_LEASE or command.value == other.value)
 
 

@@ -19,7 +19,7 @@ GAP_SECONDS: Final = 0.005
 
 
 class LastPage(NamedTuple):
-    """The last page of a stream that is still behind."""
+    """Statistics of the last history page read for a stream that is still behind."""
 
     at: float
     latest_revision: int

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from meteora.node.watch.watches import Watches
 
 MAX_STREAM_BYTES: Final = 8 << 20
-"""Maximum bytes of queued events per stream, enough for a few log writes. A single response may be larger."""
+"""Bytes of queued events per stream above which they are dropped. This is enough for a few log writes."""
 
 MAX_ANSWERS: Final = 1_000
 """Maximum queued responses to requests per stream. At this limit, the stream accepts no more requests."""
@@ -33,7 +33,9 @@ LAGGING_RESPONSES: Final = 128
 
 BACKLOG_BYTES: Final = 256 << 10
 BACKLOG_RESPONSES: Final = 10_000
-"""Maximum bytes and responses that a reader dequeues as one backlog. They bound the cost of combining events."""
+"""Limits on the bytes and responses that a reader dequeues as one backlog; the first item may exceed them. They bound
+the cost of combining events.
+"""
 
 
 class Watch:
@@ -50,7 +52,7 @@ class Watch:
         """Whether the watch has not been part of a history read yet."""
         self.convoy = 0
         self.convoy_until = -1
-        """The number of the watch's last convoy, and the revision after which it leaves that convoy."""
+        """The number of the watch's last catch-up group (convoy), and the revision after which it leaves that group."""
         self.is_over = False
         self.is_quiet = True
         """Whether the watch has had no event since its last progress notification was due."""
@@ -107,7 +109,7 @@ class WatchStream:
         """Whether a stream-wide progress notification is due as soon as no watch is behind."""
         self._queue: deque[bytes | Events | Progress | Compacted] = deque()
         self._backlog_start: tuple[int, Watch] | None = None
-        """The first revision of the backlog that the reader is sending, with one of its watches."""
+        """The first revision that `with_backlog` dequeued after its first item, with one of its watches."""
         self._answers = 0
         self._ending: Ending | None = None
         self.is_read = False
@@ -117,7 +119,7 @@ class WatchStream:
 
     @property
     def revision(self) -> int:
-        """The latest revision dispatched to live watches. Lagging watches reach it before any later one."""
+        """The latest revision dispatched to this node's live watches."""
         return self._watches.revision
 
     def watch(self, selection: Selection, start_revision: int = 0, *, notifies: bool = False) -> Watch:
@@ -129,7 +131,7 @@ class WatchStream:
         return self._watches.add(self, selection, start_revision, notifies=notifies)
 
     def cancel(self, watch: Watch) -> None:
-        """Cancel a watch and drop its queued events."""
+        """Cancel a watch. `poll` then skips events that are only for cancelled watches."""
         self._watches.remove(watch)
 
     def ask_progress(self) -> None:
@@ -158,7 +160,7 @@ class WatchStream:
         return item
 
     def poll(self) -> "bytes | Events | Progress | Compacted | Ending | None":
-        """Return the next item, or None and call `on_item` later. A bytes item is the service's own response."""
+        """Return the next item, or None and call `on_item` later. A bytes item is a response from `answer`."""
         self._backlog_start = None
         while not self.is_read:
             if self._ending is not None:
@@ -213,7 +215,10 @@ class WatchStream:
         return self._ending is not None
 
     def first_unsent(self) -> tuple[int, Watch] | None:
-        """Return the oldest unsent revision and its watch, or None if everything has been sent."""
+        """Return the lowest next revision among the backlog, the first queued events and the lagging watches.
+
+        The result also has that revision's watch. It is None if no events are unsent and no watch lags.
+        """
         firsts = [] if self._backlog_start is None else [self._backlog_start]
         for item in self._queue:
             if isinstance(item, Events) and not _is_void(item):

@@ -74,7 +74,9 @@ MAX_WATCHES_BYTES: Final = 256 << 20
 WATCH_BYTES: Final = 1024
 
 LIVE_BYTES: Final = 6 << 20
-"""Maximum bytes encoded for live watches per dispatch, including `EVENT_BYTES` of overhead per event."""
+"""Byte budget for encoding one batch of changes for live watches, including `EVENT_BYTES` of overhead per event.
+Watches whose events don't fit catch up later.
+"""
 
 EVENT_BYTES: Final = 256
 
@@ -178,10 +180,10 @@ class Watches:
         """Drained streams whose lagging watches wait for a history read."""
         self._is_reading = False
         self._next_convoy = 0
-        """The number of the convoy that lagging watches join, until its first page is read."""
+        """The number of the catch-up group (convoy) that lagging watches join, until its first page is read."""
         self.backpressure = WatchBackpressure(lifecycle.wake)
         self._full: dict[WatchStream, None] = {}
-        """Streams that exceeded a queue limit in this event loop iteration."""
+        """Streams that received events while a queue limit was exceeded, until `_drop_excess` runs."""
         self._asking: dict[WatchStream, bool] = {}
         """Streams with a progress request in flight, and whether another request has arrived since."""
         state_machine.on_changes = self._dispatch
@@ -307,7 +309,7 @@ class Watches:
     # Live
 
     def _dispatch(self, changes: Iterator[Change] | Span, revision: int) -> None:
-        """Send the changes that one write has made. `revision` is the latest one after it."""
+        """Dispatch newly applied changes to the watches. `revision` is the latest revision after them."""
         if isinstance(changes, Span):
             self._dispatch_many(changes, revision)
             return
@@ -414,7 +416,7 @@ class Watches:
             self._serve_behind(stream)
 
     def _send_recent(self, watch: Watch) -> None:
-        """Make a watch live, if the changes that it lacks are in memory."""
+        """Make a lagging watch live, if its missing changes are in memory and fit into `PART_BYTES`."""
         start, selection, revisions = watch.next_revision, watch.selection, self._state_machine.revisions()
         changes = self._state_machine.reader.recent_changes(start)
         if changes is None or revisions is None or start <= revisions.compacted:
@@ -459,7 +461,7 @@ class Watches:
 
     async def _read_for(self, starts: dict[Watch, int]) -> None:
         streams = {watch.stream: None for watch in starts}
-        # All streams together must be able to queue the page.
+        # Shrink the page as more streams share it, because each of them queues it.
         max_bytes = max(min(PAGE_BYTES, MAX_QUEUED_BYTES // 2 // len(streams), MAX_STREAM_BYTES // 2), PART_BYTES)
         self.backpressure.begin_page([stream.last_page for stream in streams], self.revision)
         far = {
@@ -492,7 +494,7 @@ class Watches:
         }
 
     def _with_convoy(self, starts: dict[Watch, int]) -> dict[Watch, int]:
-        """Return the watches in or ahead of the oldest convoy. Watches without a convoy join the next one."""
+        """Return the watches in or ahead of the oldest catch-up group. Watches without a group join the next one."""
         if not starts:
             return starts
         for watch, start in starts.items():
@@ -510,7 +512,7 @@ class Watches:
                 self._send_page(page, starts)
 
     def _read_rest(self, starts: dict[Watch, int]) -> None:
-        """Read the changes written during the history read, so that the watches can become live."""
+        """Read the remaining changes of nearly caught-up watches synchronously, so that they can become live."""
         starts = {watch: start for watch, start in starts.items() if self.revision - start < WATCHES_AT_ONCE}
         if starts and not self._lifecycle.is_over:
             with viewed(self._state_machine.database.rocks) as (view, revisions):
