@@ -443,16 +443,17 @@ class TableWriter:
     """
 
     def __init__(self, path: Path, profile: Profile) -> None:
-        """Start a table for databases with this profile. Raises `DiskFull`, `DiskFailure` or `OSError`."""
+        """Start a table for databases with this profile. Raises `DiskFull` or `DiskFailure`."""
         self._path = path
         self._scratch: Path | None = None
-        if sys.platform == "linux" and hasattr(os, "memfd_create") and DESCRIPTORS.is_dir():
-            self._descriptor = os.memfd_create(path.name)
-            target = f"{DESCRIPTORS}/{self._descriptor}"
-        else:
-            self._scratch = path.with_suffix(".scratch")
-            self._descriptor = os.open(self._scratch, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC)
-            target = str(self._scratch)
+        with disk_errors(path):
+            if sys.platform == "linux" and hasattr(os, "memfd_create") and DESCRIPTORS.is_dir():
+                self._descriptor = os.memfd_create(path.name)
+                target = f"{DESCRIPTORS}/{self._descriptor}"
+            else:
+                self._scratch = path.with_suffix(".scratch")
+                self._descriptor = os.open(self._scratch, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC)
+                target = str(self._scratch)
         self._raw = SstFileWriter(_options(profile))
         try:
             self._raw.open(target)

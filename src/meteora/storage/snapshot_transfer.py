@@ -73,7 +73,7 @@ class SnapshotSource:
         """Return the chunk at `position`, or None at the end of the snapshot. A chunk never spans tables.
 
         Raises `InvariantViolation` for an invalid position, `SnapshotDamaged` if the file is missing or truncated,
-        `OSError` if it can't be opened for another reason, or `DiskFailure`.
+        or `DiskFailure`.
         """
         ensure(self.has(position), f"{position} is outside a snapshot of {len(self.manifest.tables)} tables")
         if position.table_number == len(self.manifest.tables):
@@ -83,15 +83,15 @@ class SnapshotSource:
     def _read(self, position: Position, max_bytes: int) -> Chunk:
         path = table_path(self._directory, position.table_number)
         wanted = min(max_bytes, self.manifest.tables[position.table_number].size_bytes - position.offset_bytes)
-        try:
-            descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-        except FileNotFoundError as error:
-            raise SnapshotDamaged(f"{path} no longer exists") from error
-        try:
-            with disk_errors(path):
+        with disk_errors(path):
+            try:
+                descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+            except FileNotFoundError as error:
+                raise SnapshotDamaged(f"{path} no longer exists") from error
+            try:
                 data = os.pread(descriptor, wanted, position.offset_bytes)
-        finally:
-            os.close(descriptor)
+            finally:
+                os.close(descriptor)
         if len(data) < wanted:
             raise SnapshotDamaged(f"{path} ends at {position.offset_bytes + len(data)}")
         return Chunk(position, data, crc32(data))

@@ -207,3 +207,9 @@ def test_a_directory_is_emptied(tmp_path: Path) -> None:
 
 def test_a_directory_that_is_not_there_is_removed_already(tmp_path: Path) -> None:
     remove(tmp_path / "absent")
+
+
+def test_failure_to_create_a_scratch_file_is_a_disk_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.delattr("os.memfd_create", raising=False)
+    with pytest.raises(DiskFailure):
+        new_table(tmp_path / "missing" / "table")

@@ -170,6 +170,18 @@ def test_files_of_an_invalidated_snapshot_are_removed(tmp_path: Path) -> None:
     with_maker(tmp_path, story)
 
 
+def test_table_that_cannot_be_opened_fails_only_its_transfer(tmp_path: Path) -> None:
+    async def story(one: Maker) -> None:
+        async with one.snapshots.lent(1) as source:
+            table = one.directory / "000000"
+            table.unlink()
+            table.symlink_to(table)
+            with pytest.raises(SnapshotUnusable):
+                await Outgoing(7, source).read(SnapshotPosition(0, 0))
+
+    with_maker(tmp_path, story)
+
+
 def test_a_snapshot_in_use_is_not_dropped(tmp_path: Path) -> None:
     async def story(one: Maker) -> None:
         async with one.snapshots.lent(1) as source:
