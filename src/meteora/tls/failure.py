@@ -16,8 +16,8 @@ _HOST_MISMATCH: Final = frozenset({62, 64})
 
 _REFUSALS: Final = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": (Refusal.NO_CERTIFICATE, "the other end presented no certificate"),
-    "UNSUPPORTED_PROTOCOL": (Refusal.VERSION, "the other end does not speak TLS 1.2 or later"),
-    "VERSION_TOO_LOW": (Refusal.VERSION, "the other end does not speak TLS 1.2 or later"),
+    "UNSUPPORTED_PROTOCOL": (Refusal.VERSION, "the two ends have no version of TLS in common"),
+    "VERSION_TOO_LOW": (Refusal.VERSION, "the two ends have no version of TLS in common"),
     "TLSV1_ALERT_PROTOCOL_VERSION": (Refusal.VERSION, "the two ends have no version of TLS in common"),
     "NO_SHARED_CIPHER": (Refusal.CIPHER, "the two ends have no cipher in common"),
     "WRONG_VERSION_NUMBER": (Refusal.PLAINTEXT, "the other end does not speak TLS"),

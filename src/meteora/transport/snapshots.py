@@ -61,7 +61,9 @@ async def send_over(call: SnapshotCall, identity: Identity, peer: int, snapshot:
         raise SnapshotNotSent(f"no answer from node {peer} within {ANSWER_TIMEOUT_SECONDS:g} s") from None
     except (grpc.aio.AioRpcError, asyncio.InvalidStateError) as error:
         # The call's status is more informative than the exception.
-        raise SnapshotNotSent(f"node {peer} ended the transfer: {await call.details() or await call.code()}") from error
+        raise SnapshotNotSent(
+            f"the transfer to node {peer} failed: {await call.details() or await call.code()}"
+        ) from error
     finally:
         call.cancel()
 
