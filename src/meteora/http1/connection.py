@@ -107,7 +107,7 @@ class Http1Connection:
         self._unread_bytes = 0
         """Pipelined bytes that are already in h11's buffer."""
         self._give_up_at: float | None = None
-        """Loop time at which the client times out, or None while a request is being handled."""
+        """Loop time at which `sweep` times out the connection, or None if no timeout is running."""
         self._waits_since = 0.0
         self._is_idle = False
         """Whether no byte of the next request has arrived."""
@@ -203,11 +203,11 @@ class Http1Connection:
         self._give_up_at = self._waits_since + seconds
 
     def drain(self) -> None:
-        """Serve at most one more request, and send `connection: close` with its response."""
+        """Close the connection after the current response, or after the next one if there is none."""
         self._is_leaving = True
 
     def leave(self) -> None:
-        """Stop accepting requests, and close the connection after the current response."""
+        """Stop accepting requests. Close the connection now, or after the response in progress."""
         self._is_leaving = True
         if self._task is None and not self._is_closing:
             self._close()
@@ -375,7 +375,7 @@ class Http1Connection:
     # Closing
 
     def refuse(self, status: int, reason: str) -> None:
-        """Send an error response and close the connection."""
+        """Send an error response if no response has started, and begin closing the connection."""
         self._refuse(text_response(status, reason))
 
     def _refuse(self, response: Response) -> None:

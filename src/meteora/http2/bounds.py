@@ -17,7 +17,7 @@ STALE_SECONDS: Final = 5.0
 """Seconds after which a holder counts as stalled and is evicted first."""
 
 EVICTION_SHARE: Final = 8
-"""An eighth of the limit is freed at a time, because the search for the largest connections is expensive."""
+"""Eviction continues until an eighth of the limit is free, because finding the largest connections is expensive."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -25,9 +25,11 @@ class Bounds:
     """The limits of one endpoint."""
 
     max_connections: int = 10_000
-    """Maximum concurrent connections. Excess connections are closed immediately."""
+    """Maximum concurrent connections. At the limit, a new connection evicts a pending TLS handshake or is closed."""
     max_requests: int = 16_384
-    """Limit on concurrent requests across all connections. See `meteora.fairness.is_admitted` for exceptions."""
+    """Limit on concurrent requests across all connections, not counting requests to reserved routes. See
+    `meteora.fairness.is_admitted` for exceptions.
+    """
     max_held_bytes: int = 256 << 20
     """Maximum total bytes of incomplete requests and unread responses."""
     has_turns: bool = False

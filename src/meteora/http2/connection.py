@@ -138,7 +138,7 @@ class Connection(Sender):
             stream.end(ending)
 
     def ping_after(self, seconds: float, delay: Callable[[], float] | None = None) -> None:
-        """Ping the peer after `seconds` of silence. Disconnect after another `seconds` plus `delay()`."""
+        """Start keepalive checks every `seconds`. See `Keepalive` for the timing and for `delay`."""
         ping = partial(self._write, frames.frame(PING, 0, 0, bytes(8)))
         self._keepalive = Keepalive(self.loop, seconds, ping, self._drop_silent_peer, delay)
 
@@ -423,7 +423,7 @@ class Connection(Sender):
         """Record that this side has reset a stream, for which frames may still be in flight."""
 
     def _on_reset(self) -> None:
-        """Count a reset that the peer sent or caused, or an empty DATA frame. May raise `ConnectionFault`."""
+        """Count a reset or an empty DATA frame toward the abuse limit, if any. May raise `ConnectionFault`."""
 
     def _on_pong(self, payload: bytes) -> None:
         """Handle a PING acknowledgement."""

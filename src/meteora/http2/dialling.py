@@ -15,7 +15,7 @@ from typing import Any, Final
 from meteora.lookups import addresses_of
 
 ATTEMPT_DELAY_SECONDS: Final = 0.25
-"""Seconds between the starts of two attempts, as section 5 recommends."""
+"""Seconds to wait for a pending attempt before starting the next, as section 5 recommends."""
 
 Address = tuple[int, Any]
 """Family and socket address."""

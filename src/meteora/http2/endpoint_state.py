@@ -18,7 +18,7 @@ limit keeps ordinary requests from starving them.
 """
 
 LOG_REPEAT_SECONDS: Final = 60.0
-"""Seconds between log lines about rejected clients."""
+"""Minimum seconds between repeats of a warning about rejected clients."""
 
 ConnectionT = TypeVar("ConnectionT")
 
@@ -50,7 +50,7 @@ class OtherConnection(Protocol):
         """Return whether no request has arrived since the last call and none is in progress."""
 
     def drain(self) -> None:
-        """Serve at most one more request, and announce in its response that the connection will close."""
+        """Close the connection after the current response, or after the next one if there is none."""
 
     def leave(self) -> None:
         """Stop accepting requests, and close the transport after the last response."""

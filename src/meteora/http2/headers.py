@@ -21,10 +21,10 @@ _OVERHEAD_BYTES: Final = 32
 """Bytes of overhead per field, in addition to its name and value (RFC 7541, section 4.1)."""
 
 TABLE_EMPTIED: Final = b"\x20"
-"""Header block prefix that sets the dynamic table size to 0 (section 6.3)."""
+"""Header block prefix that sets the dynamic table size to 0 (RFC 7541, section 6.3)."""
 
 _SHORT: Final = 127
-"""Lengths below this fit into one byte (section 5.1)."""
+"""Lengths below this fit into one byte (RFC 7541, section 5.1)."""
 
 _IS_IN_NAME: Final = bytes(bool(re.fullmatch(rb"[!-9;-@\[-~]", bytes([byte]))) for byte in range(256))
 """Lookup table of the bytes allowed in field names: visible ASCII except uppercase and colon (section 8.2.1)."""

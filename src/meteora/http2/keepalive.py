@@ -5,7 +5,10 @@ from collections.abc import Callable
 
 
 class Keepalive:
-    """A timer that pings a peer after `seconds` of silence, and disconnects it after another `seconds`."""
+    """A timer that checks every `seconds` whether the peer has sent data.
+
+    It pings the peer after one silent interval, and disconnects it after a second one plus any extra delay.
+    """
 
     __slots__ = (
         "_delay",

@@ -20,10 +20,12 @@ MAX_BLOCKS: Final = 64
 """Maximum cached header blocks per connection."""
 
 MAX_KNOWN: Final = 16_384
-"""Maximum cached header blocks per endpoint, each up to about 3 KiB. Further blocks are decoded every time."""
+"""Maximum cached header blocks across the connections that share a `RouteCache`, each up to about 3 KiB. Further blocks
+are decoded every time.
+"""
 
 MAX_ROUTES: Final = 1024
-"""Maximum cached routes per endpoint."""
+"""Maximum routes in a `RouteCache`. A full cache is cleared."""
 
 _NOT_IMPLEMENTED: Final = encode_headers([(b":status", b"501")])
 _NO_TUNNEL: Final = Route(lambda stream: stream.send_headers(_NOT_IMPLEMENTED, is_end=True))
@@ -31,13 +33,13 @@ _NO_TUNNEL: Final = Route(lambda stream: stream.send_headers(_NOT_IMPLEMENTED, i
 
 
 class RouteCache:
-    """An endpoint's route cache, keyed by the routing headers."""
+    """The route cache of a group of listeners, keyed by the routing headers."""
 
     def __init__(self, route: Callable[[Headers], Route]) -> None:
         self._route = route
         self._routes: dict[tuple[bytes, ...], Known] = {}
         self.blocks = 0
-        """Number of header blocks cached across the endpoint's connections."""
+        """Number of header blocks cached by the connections that share this route cache."""
 
     def meaning(self, fields: list[Field]) -> Known:
         """Validate request headers and resolve their route. Raise `StreamFault` if they are malformed."""

@@ -41,7 +41,9 @@ _WRITE_BYTES: Final = 512 << 10
 """Batched data bytes that trigger a write. The rest stays in the stream queues, where it can still be discarded."""
 
 _TURN_BYTES: Final = 2 << 20
-"""Data bytes to send per event loop iteration if the socket accepts them, sized for the events of one log write."""
+"""Queued data bytes to send between two flushes if the socket accepts them. Sized for the watch events of one batch of
+log entries.
+"""
 
 _TCP_INFO: Final = 11
 _ROUND_TRIP: Final = struct.Struct("=68xI")
@@ -67,10 +69,10 @@ class Sender(StreamOwner):
         self._out: list[bytes | memoryview] = []
         self._out_bytes = self._turn_bytes = 0
         self._control_frames = self._control_bytes = 0
-        """Control frames that were written while the transport was paused."""
+        """Number and total bytes of the control frames written since the transport was paused."""
         self._is_flush_due = self._is_paused = self._is_table_emptied = self._is_closing = False
         self._waiting: dict[int, Stream] = {}
-        """Streams with queued data, in round-robin order."""
+        """Streams that are scheduled to send queued data, in round-robin order."""
 
     # asyncio.Protocol
 

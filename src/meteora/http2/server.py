@@ -22,7 +22,7 @@ from meteora.http2.server_stream import Responder, ServerStream, Taken
 from meteora.http2.stream import Stream, StreamEnded
 
 MAX_STREAMS: Final = 2048
-"""Maximum concurrent streams per connection. Clients queue any further requests."""
+"""Maximum concurrent streams per connection, as announced in SETTINGS. Further streams are refused."""
 
 MAX_RESETS: Final = 2 * MAX_STREAMS
 RESETS_SECONDS: Final = 10.0
@@ -66,7 +66,7 @@ class ServerConnection(Responder):
         self._protocols = endpoint if protocols is None else protocols
         self._missing_preface = PREFACE
         self._last_id = -1
-        """The last stream that the client has opened."""
+        """The highest stream id that the client has opened, or -1 before the first stream."""
         self._last_taken_id = 0
         """The id of the last processed stream. Streams opened after the final GOAWAY are ignored."""
         self._skipped: deque[range] = deque(maxlen=_MAX_SKIPPED)
@@ -82,7 +82,7 @@ class ServerConnection(Responder):
         self._is_swept = False
         """Whether the connection was already closing at the last sweep."""
         self._is_active = False
-        """Whether data has arrived since the last sweep, or that sweep found a request waiting for the client."""
+        """Whether data arrived since the last sweep, or that sweep found queued output or an undispatched request."""
         self._taken = Taken()
         self._swept_id = -2
         """The value of `_last_id` at the last sweep."""

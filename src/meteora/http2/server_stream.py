@@ -1,7 +1,7 @@
 """A server-side request: routing, response and memory accounting.
 
-Every byte that only the client can free is counted: unread bodies, incomplete messages and unread responses.
-`meteora.http2.bounds` selects the requests to evict at the limit.
+Buffered body data, incomplete messages and queued response data count as held bytes. `meteora.http2.bounds` selects the
+requests to evict when held bytes exceed their limit.
 """
 
 import struct
@@ -88,13 +88,13 @@ class Taken(NamedTuple):
     """Counts of the bytes that the client's TCP stack has acknowledged on a connection."""
 
     before: int = 0
-    """The count at the previous sweep."""
+    """The count at the previous sweep that found queued output."""
     now: int = 0
     at_last: int = 0
     """The count that will be reached once all written bytes are acknowledged."""
 
     def is_progressing_toward(self, position: int) -> bool:
-        """Return whether the client was short of `position` at the previous sweep and has progressed since.
+        """Return whether the acknowledged count was below `position` before, and has increased since.
 
         On a slow link, delivering the bytes already written can take longer than a sweep interval.
         """
@@ -152,7 +152,7 @@ class ServerStream(Stream):
         self._swept: tuple[int, int] | None = None
         """Received and queued byte counts at the last sweep, or None before the first sweep."""
         self._sent_until = 0
-        """Upper bound on the connection offset at which the sent part of this response ends."""
+        """Total bytes written to the connection, as sampled when a sweep last saw this stream make progress."""
         self._has_begun = False
         """Whether request processing or the response has started."""
         self._kept_bytes = self._queued_bytes = 0
@@ -212,7 +212,7 @@ class ServerStream(Stream):
         return data
 
     def keep(self, count: int) -> None:
-        """Hold `count` consumed bytes for an incomplete message. Pass 0 when the message is complete."""
+        """Set the bytes held for an incomplete message to `count`. Pass 0 when the message is complete."""
         more, self._kept_bytes = count - self._kept_bytes, count
         if more > 0:
             self._hold(more)

@@ -128,14 +128,14 @@ class Stream:
         self.on_ended: Callable[[], object] | None = None
         """Called when the stream ends early."""
         self.on_received: Callable[[], object] | None = None
-        """Called when data is available or no more will arrive."""
+        """Called when data is buffered, when response headers arrive, and when no more data will arrive."""
         self.queue: deque[bytes | memoryview] | None = None
         """Data waiting to be sent, or None before the first `send`."""
         self.queued_trailers: bytes | None = None
         self.queue_ends = False
         """Whether the local side closes after the queued data."""
         self.on_drained: Callable[[], object] | None = None
-        """Called once, when the queue has drained."""
+        """Called once, when the queue has drained or the stream ends early."""
         self._drained: asyncio.Future[None] | None = None
         self._received: deque[bytes | bytearray] | None = None
         self._reader: asyncio.Future[None] | None = None
@@ -222,7 +222,7 @@ class Stream:
         self.wake_reader()
 
     def wake_reader(self) -> None:
-        """Wake the reader, because data is available or no more will arrive."""
+        """Wake a pending `read`, and call `on_received`."""
         reader, self._reader = self._reader, None
         if reader is not None and not reader.done():
             reader.set_result(None)

@@ -13,7 +13,7 @@ from meteora.errors import ConfigurationError
 from meteora.pem import PemFile, load_authorities
 
 HTTP2: Final = "h2"
-"""The ALPN id of HTTP/2. Meteora's clients offer it, and gRPC servers reject connections that don't."""
+"""The ALPN id of HTTP/2. Meteora's clients offer it, because some gRPC servers require it."""
 
 HTTP1: Final = "http/1.1"
 
@@ -43,7 +43,7 @@ class Restrictions(NamedTuple):
     """IANA names of the allowed TLS 1.2 cipher suites. Empty allows all supported suites."""
 
     def apply(self, context: ssl.SSLContext) -> None:
-        """Apply the restrictions to a context. Raise `ConfigurationError` if no TLS 1.2 suite remains."""
+        """Restrict a context. Raise `ConfigurationError` if TLS 1.2 is enabled but has no supported suite."""
         context.minimum_version, context.maximum_version = _VERSIONS[self.min_version], _VERSIONS[self.max_version]
         if self.cipher_suites and self.min_version == "TLS1.2":
             usable = [_SUITES[name] for name in self.cipher_suites if name in _SUITES]
@@ -57,10 +57,10 @@ class Restrictions(NamedTuple):
 def server_context(ca: PemFile | None, alpn: Sequence[str]) -> ssl.SSLContext:
     """Return a server context. With a CA, clients must present a certificate signed by it.
 
-    `alpn` lists the port's protocols in order of preference. If a client offers none of them, the protocol is detected
-    from its first bytes.
+    `alpn` lists the port's protocols in order of preference. The handshake succeeds even if a client offers none of
+    them.
 
-    Raise `ConfigurationError` if the CA file contains no CA certificate.
+    Raise `ConfigurationError` if no certificate can be loaded from the CA file.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     _restrict(context)
@@ -76,7 +76,7 @@ def server_context(ca: PemFile | None, alpn: Sequence[str]) -> ssl.SSLContext:
 def client_context(ca: PemFile | None, *, checks_address: bool) -> ssl.SSLContext:
     """Return a client context. Without a CA, it trusts any server and skips hostname verification.
 
-    Raise `ConfigurationError` if the CA file contains no CA certificate.
+    Raise `ConfigurationError` if no certificate can be loaded from the CA file.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     _restrict(context)

@@ -20,7 +20,7 @@ class Refusal(StrEnum):
     EXPIRED_CERTIFICATE = "expired-certificate"
     """The certificate has expired, or is not valid yet."""
     UNTRUSTED_CERTIFICATE = "untrusted-certificate"
-    """The certificate is not signed by the CA, or is not valid for this purpose."""
+    """The certificate is unreadable or failed verification, for example because the CA did not sign it."""
     NAME_NOT_ALLOWED = "name-not-allowed"
     """The certificate is signed by the CA, but has no allowed name or is for another host."""
     REFUSED_BY_CLIENT = "refused-by-client"
@@ -28,9 +28,9 @@ class Refusal(StrEnum):
     TIMEOUT = "timeout"
     """The handshake timed out."""
     CROWDED_OUT = "crowded-out"
-    """The handshake was the oldest pending, and was evicted in favor of another client."""
+    """The handshake was evicted for another client, because it stalled or the connection limit was reached."""
     DISCONNECTED = "disconnected"
-    """The remote side disconnected during the handshake, as TCP port probes do."""
+    """The connection closed during the handshake, as happens with TCP port probes and when this node stops."""
     OTHER = "other"
 
 
@@ -41,10 +41,10 @@ class TlsCounters:
     handshakes: int = 0
     """Completed handshakes of accepted connections."""
     refused: Counter[Refusal] = field(default_factory=Counter)
-    """Failed and rejected connections by reason."""
+    """Incoming connections whose handshake failed or was rejected, by reason."""
     reloads: int = 0
     """Number of successful certificate reloads."""
     failed_reloads: int = 0
-    """Number of failed reloads, after which the old certificates stayed in use."""
+    """Number of failed reloads, not counting retries with the same files and the same error."""
     expires_at: datetime | None = None
     """Earliest expiry time in the port's certificate chain, including its trusted CA."""

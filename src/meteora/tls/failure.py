@@ -12,7 +12,7 @@ _EXPIRED: Final = frozenset({9, 10})
 """OpenSSL's codes for a certificate that is not valid yet, and for one that has expired."""
 
 _HOST_MISMATCH: Final = frozenset({62, 64})
-"""OpenSSL's codes for a hostname or IP address mismatch. Only outgoing peer connections check this."""
+"""OpenSSL's codes for a hostname or IP address mismatch."""
 
 _REFUSALS: Final = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": (Refusal.NO_CERTIFICATE, "the other end presented no certificate"),

@@ -24,7 +24,7 @@ STALLED_SECONDS: Final = 3.0
 """Seconds after which a handshake can be evicted. This allows a few round trips or a lost packet on a slow link."""
 
 IN_TURN: Final = 8
-"""Handshakes started per event loop iteration. Each takes about a millisecond."""
+"""Maximum handshakes started per event loop iteration. Each takes about a millisecond."""
 
 
 class Handshakes:
@@ -45,7 +45,7 @@ class Handshakes:
         self._plan_turn()
 
     def remove(self, layer: TlsLayer) -> None:
-        """Remove a finished handshake."""
+        """Remove a running or queued handshake."""
         self._begun.pop(layer, None)
         if layer in (of_host := self._waiting.get(layer.host, {})):
             del of_host[layer]

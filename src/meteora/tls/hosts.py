@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 from meteora.lookups import addresses_of, name_of
 
 NAMES_AT_ONCE: Final = 32
-"""Maximum concurrent DNS lookups per certificate, so that they can't starve lookups of peer addresses."""
+"""Maximum concurrent forward DNS lookups per certificate check, so that they don't starve lookups of peer addresses."""
 
 _LABEL: Final = r"[a-z0-9_][a-z0-9_-]*"
 _HOST_NAME: Final = re.compile(rf"{_LABEL}(\.{_LABEL})*")

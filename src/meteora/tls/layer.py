@@ -5,8 +5,9 @@ can't change certificates while listening.
 
 Rules:
 
-- The inner protocol is created only after the handshake.
-- A client whose handshake fails gets an alert. A plaintext client gets an error in its own protocol.
+- The inner protocol is attached only after the handshake.
+- If OpenSSL rejects a handshake, its alert is sent to the remote side. A plaintext client gets an HTTP/1.1 or HTTP/2
+  error.
 """
 
 import asyncio
@@ -96,7 +97,7 @@ class TlsLayer(asyncio.Protocol):
         self.host = ""
         """The remote address without the port. Empty on a Unix socket."""
         self._unread_bytes = 0
-        """Bytes of TLS control messages that the remote side has not read."""
+        """Bytes of TLS control messages written since the transport was paused."""
         self._error: Exception | None = None
         self._timer: asyncio.TimerHandle | None = None
         self.certificate: PeerCertificate | None = None

@@ -16,7 +16,7 @@ from meteora.tls.failure import TlsFailure
 from meteora.tls.layer import Inside, TlsLayer
 
 _THIS_HOST: Final = "localhost"
-"""The certificate name required of a peer at 0.0.0.0, an address reachable only from the same host."""
+"""The host name to verify for a peer at 0.0.0.0 or ::, which are reachable only from the same host."""
 
 
 class OutgoingTls:

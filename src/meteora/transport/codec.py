@@ -83,7 +83,7 @@ class IncomingEntries:
 
     @property
     def size_bytes(self) -> int:
-        """The buffered bytes of entries whose message has not arrived."""
+        """The buffered bytes of partial entries, and of complete entries that await their Raft message."""
         return self._whole_bytes + self._decoder.size_bytes
 
     def feed(self, part: peer_pb2.EntryPart) -> None:

@@ -64,7 +64,7 @@ class PeerReceiver(PeerServiceServicer):
         self._refusals = OnceLog(_log)
         self._reception = Reception(identity, inbox)
         self.received_bytes = self._reception.received_bytes
-        """Received bytes by sender."""
+        """Bytes of accepted batches by sender, excluding snapshots."""
 
     async def SendSnapshot(  # noqa: N802  the method's name in the proto
         self, request_iterator: AsyncIterator[peer_pb2.SnapshotPart], context: _SnapshotContext

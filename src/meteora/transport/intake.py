@@ -58,9 +58,9 @@ class Reception:
         self.identity = identity
         self.inbox = inbox
         self.incomplete: set[IncomingEntries] = set()
-        """Incomplete entries of all open streams."""
+        """The reassembly buffers of all open streams."""
         self.received_bytes: dict[int, int] = {}
-        """Received bytes by sender."""
+        """Bytes of accepted batches by sender, excluding snapshots."""
 
     def refusal_of(self, batch: peer_pb2.Batch | peer_pb2.SnapshotOffer, stated: Stated) -> Refusal | None:
         """Check a message's version, cluster, receiver and sender. Return the rejection reason, or None."""
@@ -99,7 +99,7 @@ class Intake:
         reception.incomplete.add(self._entries)
 
     def close(self) -> None:
-        """Free the incomplete entries."""
+        """Stop counting this stream's reassembly buffer toward `MAX_INCOMPLETE_BYTES`."""
         self._reception.incomplete.discard(self._entries)
 
     def take(self, encoded: bytes) -> None:

@@ -42,14 +42,14 @@ class Refusal(StrEnum):
     RELEASE_TOO_OLD = "release-too-old"
     """The cluster is at a feature level that the sender's release does not support."""
     SECOND_PROCESS = "second-process"
-    """The receiver is connected to another process with the sender's data directory."""
+    """The receiver is connected to another process with the sender's node id and instance id."""
 
 
 REMOVALS = frozenset({Refusal.REMOVED_SENDER, Refusal.REMOVED_LONG_AGO})
 
 
 class DiskUsage(NamedTuple):
-    """The disk usage of a member, as reported by that member; 0 means no limit."""
+    """The disk usage that a member reports. A `quota_bytes` or `min_free_bytes` of 0 means no limit."""
 
     stored_bytes: int = 0
     quota_bytes: int = 0
@@ -67,13 +67,13 @@ class Promises(NamedTuple):
 
     term: int = 0
     committed_index: int = 0
-    """An index that the member's log will always reach."""
+    """A committed index that the member has persisted. Its last log index must never fall below this."""
     accepted_index: int = 0
-    """An index that the member's log reaches as long as the member stays in `term`."""
+    """An index that the member acknowledged in `term`. Its last log index must not fall below this during that term."""
 
 
 class SnapshotNotSent(MeteoraError):
-    """A snapshot transfer did not complete. The next attempt resumes after the data already received."""
+    """A snapshot transfer did not complete. A retry with the same snapshot can resume where it stopped."""
 
 
 class SnapshotUnusable(SnapshotNotSent):
@@ -115,7 +115,7 @@ class OutgoingSnapshot(Protocol):
 
 
 class IncomingSnapshot(Protocol):
-    """A snapshot that this node receives. Its positions always match the data on disk."""
+    """A snapshot that this node receives and writes to disk."""
 
     async def begin(self) -> SnapshotPosition:
         """Return the first missing position. Raise `MeteoraError` on failure."""
@@ -128,7 +128,7 @@ class IncomingSnapshot(Protocol):
         """Whether all data has been received."""
 
     async def finish(self) -> None:
-        """Install the complete snapshot and wait until that is done. Raise `MeteoraError` on failure."""
+        """Pass the complete snapshot to the node and wait until it is processed. May raise `MeteoraError`."""
 
     def close(self) -> None:
         """End the transfer."""
@@ -138,9 +138,10 @@ class Transport(Protocol):
     """The interface for sending messages to other members. It must be used on a single event loop."""
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Send messages without blocking. Drop a message if its queue is full or its receiver is unknown.
+        """Send messages without blocking.
 
-        An entry that appears in several of the messages is encoded once.
+        A message is dropped if its queue is full, or its receiver is unknown or unreachable. An entry that appears in
+        several of the messages has its header and checksum computed once.
         """
 
     def report(self, report: bytes) -> None:
@@ -153,13 +154,13 @@ class Transport(Protocol):
         """Send the node's own `Promises` to every peer, like `report`."""
 
     def set_peers(self, addresses: Mapping[int, str]) -> None:
-        """Replace the peer set. `addresses` maps every other member's id to its Raft address (host:port).
+        """Replace the peer set. `addresses` maps each peer's id to its Raft address (host:port).
 
         Connections are opened and closed as needed. Connections to unchanged peers are kept.
         """
 
     def disconnected(self) -> Collection[int]:
-        """Return the peers to which no stream is open."""
+        """Return the peers to which this node has no established outgoing link."""
 
     async def send_snapshot(self, peer: int, snapshot: OutgoingSnapshot) -> None:
         """Send a snapshot and wait for completion. There is no overall timeout, and `send` is not delayed.
@@ -212,7 +213,7 @@ class Inbox(Protocol):
         """Accept a snapshot offered by the leader of `term`, or raise `MeteoraError` to reject it."""
 
     def unreachable(self, peer: int) -> None:
-        """Handle message loss to a peer whose stream closed or failed to open, or whose queue was full.
+        """Handle possible message loss to a peer whose stream closed or failed to open, or whose queue was full.
 
         Called once per connection attempt or queue overflow, not per message.
         """

@@ -5,7 +5,8 @@ Rules:
 - Each stream uses its own new connection.
 - The streams open and close together. A leader that can't deliver entries must not stay leader through heartbeats
   alone.
-- The link logs only state changes: connected, rejected, and unreachable for `UNREACHABLE_LOG_SECONDS`.
+- The link logs state changes rather than each attempt: connected, rejected, and unreachable for
+  `UNREACHABLE_LOG_SECONDS`.
 """
 
 import asyncio
@@ -138,7 +139,9 @@ class PeerLink:
         self._endings = 0
         self._bulk_connection: ClientConnection | None = None
         self._arrived_bytes = 0
-        """Bulk stream bytes known to have arrived, because they preceded the last acknowledged ping."""
+        """Bulk stream bytes that are no longer in flight: they preceded the last acknowledged ping or the current
+        connection.
+        """
         self.ping_seconds = Histogram(REQUEST_SECONDS)
         self._call: ClientCall | None = None
         """The control stream; None unless both streams are open."""
@@ -156,12 +159,12 @@ class PeerLink:
 
     @property
     def sent_bytes(self) -> int:
-        """The total bytes of all batches sent."""
+        """The total bytes of the batches that both outboxes have sent."""
         return self.control.sent_bytes + self.bulk.sent_bytes
 
     @property
     def failures(self) -> int:
-        """The number of dropped messages, failed attempts and disconnections."""
+        """The total number of messages that could not be queued, failed connection attempts and disconnections."""
         return self.control.failures + self.bulk.failures + self._endings
 
     def round_trip_seconds(self) -> float | None:

@@ -2,7 +2,8 @@
 
 Rules:
 
-- `flush` writes to the socket synchronously. It defers work only if the peer reads too slowly, or after `TURN_BYTES`.
+- On an open stream, `flush` writes to the socket synchronously. It defers work while the stream has queued data, and
+  after `TURN_BYTES`.
 - A large entry is sent in chunks if the peer's release supports them.
 - The outbox accepts messages while the link is connecting or connected. It drops new messages during backoff, and
   queued messages when a stream closes. Raft resends any that are still needed.
@@ -50,7 +51,7 @@ class Outbox:
 
     @property
     def queued_bytes(self) -> int:
-        """The part of `sent_bytes` that is still queued in the stream. Pings bypass this queue."""
+        """The bytes still queued in the HTTP/2 stream. Pings bypass this queue."""
         return 0 if self._stream is None else self._stream.queued_bytes
 
     def expect_stream(self) -> None:
@@ -71,7 +72,7 @@ class Outbox:
         self._report, self._disk_usage = b"", None
 
     def send(self, message: Message, encoded: EntryHeaders) -> None:
-        """Queue the message until `flush`, or drop it if the queue is full or the peer is unreachable."""
+        """Queue the message until `flush`, or drop it if the queue is full or the link is backing off."""
         if self._is_pausing or not self._queue.offer(message, encoded):
             self._note_loss()
 
@@ -93,7 +94,7 @@ class Outbox:
         self.flush()
 
     def flush(self) -> None:
-        """Send queued messages and reports in as few batches as possible, as far as flow control allows."""
+        """Send queued messages and reports in batches, as far as flow control allows."""
         stream = self._stream
         if stream is None or self._is_flush_due:
             return

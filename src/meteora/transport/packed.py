@@ -142,7 +142,7 @@ def _decode_entry(kind: MessageKind, batch: bytes, start: int, end: int) -> Entr
 
 
 def _ensure_possible(message: Message) -> None:
-    """Raise `MalformedBatch` for a message that no correct member could send."""
+    """Raise `MalformedBatch` if a message's term, numbers or entries are invalid for its kind."""
     kind = message.kind
     if (message.term == 0) != (kind in _WITHOUT_TERM):
         raise MalformedBatch(f"{kind.name} message with term {message.term}")

@@ -1,8 +1,8 @@
 """A gRPC call over HTTP/2, used by both Python clients and by nodes. Only `ClientCall.read` is async.
 
-Rule: a call ends with the status that the server sent. Without a status, the HTTP status or reset code is mapped to a
-gRPC code, and a connection failure becomes UNAVAILABLE. Each failure records whether the server may have received the
-request.
+Rule: a call ends with the status that the server sent, unless the client times out or rejects a response message.
+Without a status, the HTTP status or reset code is mapped to a gRPC code, and a connection failure becomes UNAVAILABLE.
+Each failure records whether the server may have received the request.
 """
 
 import sys
@@ -90,7 +90,7 @@ class ClientCall:
             self.send(message, has_more=has_more)
 
     def send(self, message: bytes, *, has_more: bool) -> None:
-        """Send a message, or queue it until flow control allows. Do nothing if the call has finished."""
+        """Send a message, or queue it until flow control allows. Do nothing if the stream is closed."""
         if len(message) < _LONG_BYTES:
             self.stream.send(frame(message), is_end=not has_more)
         else:
@@ -121,7 +121,7 @@ class ClientCall:
 
     @property
     def received_bytes(self) -> int:
-        """A counter that changes whenever response bytes arrive."""
+        """Approximate response body bytes received, including a partial frame. Used to detect progress."""
         return self.stream.body_bytes + self.connection.partial_frame.bytes_of(self.stream.id)
 
     def gather(self) -> bool:
@@ -152,7 +152,7 @@ class ClientCall:
         return message
 
     def result(self) -> bytes | CallFailed:
-        """Return the only message of a finished call, or its failure."""
+        """Return the response message of a finished unary call, or its failure."""
         message = self.take()
         failure = self.failure()
         if failure is not None:

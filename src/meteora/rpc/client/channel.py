@@ -1,6 +1,6 @@
 """A channel to one server that adapts grpcio's generated stubs to `ClientCall`.
 
-Rule: the methods it implements are drop-in replacements for grpcio's. Failures raise `grpc.aio.AioRpcError`.
+It implements the subset of grpcio's channel interface that nodes use. Failed calls raise `grpc.aio.AioRpcError`.
 """
 
 import asyncio
@@ -159,7 +159,7 @@ class StreamCall:
         return None if self._error is None else self._error.code()
 
     async def details(self) -> str:
-        """Return the status message, or an empty string if there is none."""
+        """Return the message of the status that `read` or `write` has raised, or an empty string."""
         return "" if self._error is None else self._error.details() or ""
 
     def cancel(self) -> None:

@@ -14,7 +14,9 @@ LONG_BYTES: Final = 4 << 10
 """Messages up to this size are not counted, because the concurrent request limit bounds their memory."""
 
 MAX_BYTES: Final = 128 << 20
-"""Limit on the total bytes of a server's large requests. Each is in memory twice: encoded and decoded."""
+"""Soft limit on the total bytes of a server's large requests: see `meteora.fairness.is_admitted`. A request is
+typically in memory twice, encoded and decoded.
+"""
 
 
 class Admission:
@@ -26,7 +28,7 @@ class Admission:
         self._held: Counter[Client] = Counter()
 
     def enter(self, count: int, client: Client = None) -> int:
-        """Admit a message and return the byte count to pass to `leave`. Raise `CallFailed` if over the limit."""
+        """Admit a message and return the byte count to pass to `leave`. Raise `CallFailed` if it is rejected."""
         if count <= LONG_BYTES:
             return 0
         if not is_admitted(MAX_BYTES, self.bytes + count, self._held[client]):

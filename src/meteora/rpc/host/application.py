@@ -1,7 +1,7 @@
 """Routing of requests to gRPC methods.
 
-Rule: a non-gRPC request is rejected with a plain HTTP response, and a gRPC request with a gRPC status. The connection
-stays open in both cases.
+Non-gRPC requests go to `route_other`, if it is set. Otherwise they are rejected with a plain HTTP response, as are gRPC
+requests without `te: trailers`. Other rejections use a gRPC status. A rejection leaves the connection open.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -129,7 +129,7 @@ def _is_grpc(content_type: bytes) -> bool:
 
 
 def _refusal(status: int, reason: str, *headers: Header) -> Route:
-    """Return a route that rejects a non-gRPC request."""
+    """Return a route that rejects a request with a plain HTTP response."""
     block = encode_headers([(b":status", b"%d" % status), _TEXT, *headers])
     text = f"{reason}\n".encode()
 

@@ -2,10 +2,10 @@
 
 Invariants:
 
-- The status is sent exactly once and last, unless the client has disconnected.
+- The status is sent exactly once and last, unless the stream was reset or the connection was lost.
 - Interrupting a call cancels its handler and discards the handler's response. Deadlines and server shutdown interrupt
-  calls. If the client disconnects, the stream cancels the task.
-- A streaming handler blocks while the client is not reading. The server buffers at most one write per call.
+  calls. If the stream ends early, it cancels the task.
+- A streaming handler blocks while the client is not reading. The stream queues at most one write per call.
 """
 
 import asyncio
@@ -115,7 +115,7 @@ class ServerCall:
         try:
             return await self.stream.read()
         except StreamEnded:
-            # The client has disconnected: the stream has cancelled this task, or is about to.
+            # The stream has ended early, so it has cancelled this task or is about to.
             raise asyncio.CancelledError from None
 
     def invocation_metadata(self) -> tuple[Metadatum, ...]:
@@ -123,7 +123,7 @@ class ServerCall:
         return decode_metadata(self._headers)
 
     def peer(self) -> str:
-        """Return the client's address as `ipv4:host:port`, `ipv6:%5Bhost%5D:port` or `unix:number`."""
+        """Return the client's address as a gRPC peer string, such as `ipv4:host:port`."""
         return peer_text(self.stream.peer)
 
     def called_host(self) -> str:
@@ -165,7 +165,7 @@ class ServerCall:
             self.interrupt(TooManyMessages())
 
     def admit(self, count: int) -> None:
-        """Set the bytes charged for the request to `count`. Raise `CallFailed` if that exceeds the limit."""
+        """Set the bytes charged for the request to `count`. Raise `CallFailed` if admission rejects it."""
         self._release_memory()
         self._admitted_bytes = self._admission.enter(count, self.stream.peer)
 
@@ -192,7 +192,7 @@ class ServerCall:
         self._timer = self._loop.call_at(self._deadline, self.interrupt, expiry())
 
     def interrupt(self, reason: CallFailed) -> None:
-        """Cancel the handler. The call ends with `reason`, whatever the handler does."""
+        """Cancel the handler and end the call with `reason`, unless it has ended or is already interrupted."""
         if self._interruption is None and not self._has_ended and self.task is not None:
             self._interruption = reason
             self.task.cancel()

@@ -41,7 +41,7 @@ class Duplex:
         """Admit the call. It runs without a task: see `meteora.rpc.host.driver`."""
 
     def is_full(self) -> bool:
-        """Return whether the next request must wait until pending responses have been sent."""
+        """Return whether the handler can't accept another request now."""
         return False
 
     def take(self, message: Any) -> None:

@@ -2,8 +2,9 @@
 
 Rules:
 
-- While the handler is full, requests stay unread in the stream, so flow control applies.
-- The server buffers at most one response per call if the client is not reading.
+- While `Duplex.is_full` returns True, requests stay unread in the stream, so flow control applies.
+- The handler is not polled for responses while the stream has queued data, which bounds the buffering for a client that
+  is not reading.
 """
 
 import asyncio

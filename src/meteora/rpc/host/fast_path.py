@@ -72,7 +72,7 @@ class DrivenCall(Driver):
         self._interruption: CallFailed | None = None
 
     def interrupt(self, reason: CallFailed) -> None:
-        """Cancel the handler, and end the call with `reason`."""
+        """Cancel the handler so that the call fails with `reason`, unless it is already interrupted."""
         if self._interruption is None:
             self._interruption = reason
             self.cancel()

@@ -1,7 +1,7 @@
 """A server's listening sockets, one for each address that its host name resolves to.
 
-Rule: a port conflict must fail early. SO_REUSEPORT is never set, and binding is a separate step before listening, so
-that a node can't join a cluster with another process's address.
+Rule: a port conflict must fail early. SO_REUSEPORT is never set, and binding is a separate step before listening. A
+node therefore detects another listener on its address before it joins a cluster.
 """
 
 import errno
@@ -47,7 +47,7 @@ def bind(host: str, port: int, *, is_dual_stack: bool = False) -> list[socket.so
     """Bind `port` on each address of `host`, without listening. Port 0 picks a port that is free on all.
 
     Addresses that this machine lacks, such as `::1` without IPv6, are skipped. On failure, raise `AddressInUse` with
-    the reason and a fix. With `is_dual_stack`, 0.0.0.0 also binds all IPv6 addresses.
+    the reason. With `is_dual_stack`, 0.0.0.0 also binds all IPv6 addresses.
     """
     if port == UNIX_PORT:
         return [_bound_to_path(host)]
@@ -138,7 +138,7 @@ def listen(listeners: Iterable[socket.socket], host: str, port: int) -> None:
 
 
 def address_of(host: str, port: int) -> str:
-    """Return host:port, with brackets around an IPv6 address."""
+    """Format a host and port as an `Address` string."""
     return str(Address(host, port))
 
 

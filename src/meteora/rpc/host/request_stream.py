@@ -6,7 +6,9 @@ from typing import Any, Final
 from meteora.rpc.host.call import ServerCall
 
 REQUESTS_IN_TURN: Final = 64
-"""Requests that a stream processes before yielding to other calls. Its window can hold hundreds of thousands."""
+"""Requests to process on one stream before yielding to other calls. A stream's receive window can hold hundreds of
+thousands of requests.
+"""
 
 
 class Requests:

@@ -1,6 +1,6 @@
 """Tracking of calls in progress, for graceful shutdown.
 
-Rule: no call starts after `stop`. Calls that outlast the grace period fail with UNAVAILABLE.
+Rule: no call is accepted after `stop`. Calls that outlast the grace period fail with UNAVAILABLE.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ class Running:
         self.max_message_bytes = max_message_bytes
         self.admission = Admission(refusal_metadata)
         self.converted_bytes = 0
-        """Total bytes of the responses waiting to be converted for plain HTTP."""
+        """Total protobuf bytes of the unary responses that await or are undergoing conversion for plain HTTP."""
         self.screen: Screen | None = None
         """The check applied to callers of large plain HTTP requests."""
         self.is_stopping = False
@@ -55,7 +55,7 @@ class Running:
         )
 
     def serve(self, stream: ServerStream, service: Coroutine[Any, Any, None]) -> None:
-        """Run `service` in a task, which is cancelled if the client disconnects."""
+        """Run `service` in a task, which is cancelled if the stream ends early."""
         task = self.loop.create_task(service)
         self._tasks.add(task)
         stream.on_ended = task.cancel

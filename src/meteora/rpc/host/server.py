@@ -25,7 +25,7 @@ from meteora.tls import IncomingTls
 from meteora.web import Http2Gateway, WebApplication
 
 FLUSH_SECONDS: Final = 1.0
-"""Seconds that a stopping server waits for cancelled handlers, and for clients to read their responses."""
+"""Seconds that a stopping server waits for its connections to close before it aborts them."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,7 +33,7 @@ class Pressure:
     """A server's current load, and its rejection counts since startup."""
 
     requests: int = 0
-    """Requests in progress."""
+    """HTTP/2 requests in progress."""
     held_bytes: int = 0
     """Bytes of incomplete requests and unread responses."""
     refused_connections: int = 0
@@ -154,9 +154,9 @@ class RpcServer:
         )
 
     def bind(self) -> None:
-        """Reserve the port without accepting connections. `start` calls this if necessary.
+        """Bind the addresses without accepting connections. `start` calls this if necessary.
 
-        Call it earlier to claim the address before advertising it. Raise `AddressInUse` on failure.
+        Call it earlier to detect a port conflict before advertising the address. Raise `AddressInUse` on failure.
         """
         if not self._bound:
             # The first address uses TLS if the server has TLS configured.

@@ -11,7 +11,7 @@ Scope = str | tuple[str, int] | None
 
 
 def slots_of(remote: Remote, bounds: Bounds) -> list[tuple[Scope, int]]:
-    """Return the (scope, limit) pairs for a call, narrowest last. `bounds` are the server's limits."""
+    """Return the (scope, limit) pairs for a call, widest scope first. `bounds` are the server's limits."""
     of_node = "on this node", bounds.max_requests
     if not isinstance(remote, ServerStream):
         return [of_node, ("over HTTP", min(MAX_CONNECTIONS, bounds.max_connections))]

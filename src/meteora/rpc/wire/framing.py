@@ -2,9 +2,9 @@
 
 Invariants:
 
-- A call buffers at most one message within the size limit, plus the bytes that arrived with its last chunk. HTTP/2 flow
-  control holds back further data until it is needed.
-- The declared size is checked before the message arrives. The decompressed size is checked during decompression.
+- `MessageReader.read` buffers at most one message within the size limit, plus the bytes that arrived with its last
+  chunk. HTTP/2 flow control limits further data until it is needed.
+- The declared size is checked without waiting for the message. The decompressed size is checked during decompression.
 - A body that ends in the middle of a message is an error. If the client disconnects, a partial message is discarded.
 """
 
@@ -56,7 +56,7 @@ class MessageReader:
     def __init__(
         self, read: Read, encoding: bytes, max_message_bytes: int, keep: Callable[[int], None] | None = None
     ) -> None:
-        """Create a reader. `keep` is called with the number of buffered bytes whenever it changes.
+        """Create a reader. `next_whole` calls `keep` with the number of buffered bytes if it has changed.
 
         `keep` is also called with 0 when a buffered message completes, even if part of the next message has arrived.
         """

@@ -1,7 +1,7 @@
 """Call status: the code, the human-readable message, and their encoding in HTTP trailers.
 
-Rule: `grpc-message` is always printable ASCII without surrounding whitespace, and the trailers stay within clients'
-size limits. A client that rejects the trailers never sees the status.
+Rule: `grpc-message` is always printable ASCII without surrounding whitespace, and is truncated to fit clients' trailer
+size limit. A client that rejects the trailers never sees the status.
 """
 
 from collections.abc import Iterable

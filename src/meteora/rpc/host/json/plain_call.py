@@ -36,7 +36,7 @@ THREAD_BYTES: Final = 4 * 1024
 
 MAX_OBJECTS: Final = 16_384
 """Maximum objects and lists in a JSON body, several times the number in the largest batch. Each costs about 6 us,
-however small.
+however small. They are counted by their opening brackets, including those inside strings.
 """
 
 MAX_FIELDS: Final = 8 * MAX_OBJECTS
@@ -46,7 +46,9 @@ _STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 """A JSON string. Unterminated strings also match, so that no byte is scanned twice."""
 
 MAX_RESPONSE_BYTES: Final = 256 << 20
-"""Maximum bytes of one JSON response, and of all unary responses waiting for the conversion thread."""
+"""Limit on the total protobuf bytes of unary responses awaiting conversion. It also limits the JSON size of a response
+that is merged from several parts.
+"""
 
 Write = Callable[[Iterable[Message]], bytes]
 """Function that formats a response, given as partial messages to be merged."""
@@ -166,9 +168,10 @@ def _size_bytes(response: Message | bytes | Parts) -> int:
 
 
 def joined_json(parts: Iterator[dict[str, Any]], encode: Callable[[object], bytes]) -> bytes:
-    """Merge parts into one JSON object, concatenating their lists. Raise `CallFailed` if it is too large.
+    """Merge parts into one JSON object, concatenating their lists.
 
-    Parts are encoded one at a time, because as Python objects they use twenty times their encoded size.
+    Raise `CallFailed` if there are several parts and their JSON exceeds `MAX_RESPONSE_BYTES`. Parts are encoded one at
+    a time, because as Python objects they use twenty times their encoded size.
     """
     first, second = next(parts), next(parts, None)
     if second is None:
