@@ -207,7 +207,7 @@ def test_a_snapshot_that_is_not_wanted_is_not_sent() -> None:
         async with node(RecordingInbox()) as address, sending(RecordingInbox(), {2: address}) as transport:
             await transport.send_snapshot(2, Sent())
 
-    with pytest.raises(SnapshotNotSent, match="node 2 ended the transfer: term 7 of node 1 is over"):
+    with pytest.raises(SnapshotNotSent, match="the transfer to node 2 failed: term 7 of node 1 is over"):
         asyncio.run(story())
 
 
@@ -234,7 +234,7 @@ def test_nobody_there_is_said() -> None:
         async with sending(RecordingInbox(), {2: unused_address()}) as transport:
             await transport.send_snapshot(2, Sent())
 
-    with pytest.raises(SnapshotNotSent, match=r"node 2 ended the transfer: .*Connection refused"):
+    with pytest.raises(SnapshotNotSent, match=r"the transfer to node 2 failed: .*Connection refused"):
         asyncio.run(story())
 
 
