@@ -29,7 +29,7 @@ class CallLimiter:
         user, is_other = caller.user, int(not caller.has_full_access)
         if self._calls_by_user[user] >= self._each or (is_other and self._non_root_calls >= self._total):
             raise Overloaded(
-                f"this node is already running {self._work} for too many callers: cancel one call, or wait"
+                f"this node has reached its limit of concurrent calls for {self._work}: cancel one call, or wait"
             )
         self._calls_by_user[user] += 1
         self._non_root_calls += is_other

@@ -69,7 +69,7 @@ class Kind(Enum):
     ANONYMOUS = "anonymous, while auth is disabled"
     NOBODY = "not logged in, although auth is enabled"
     MEMBER = "another member of the cluster"
-    USER = "a user with a valid token"
+    USER = "a user with a valid token or certificate"
 
 
 class Caller:

@@ -18,7 +18,7 @@ class Needs(Enum):
     NOTHING = "nothing"
     LOGIN = "a login"
     KEYS = "access to the request's keys, which the service checks with `Request.ensure_may`"
-    ROOT = "the role root"
+    ROOT = "the root role"
 
 
 class Trait(Flag):
