@@ -65,10 +65,10 @@ SWEEP_SECONDS: Final = 1.0
 """Minimum seconds between token sweeps."""
 
 MAX_SWEPT: Final = 2_000
-"""Expired tokens that one sweep removes, unless `MAX_TOKENS` requires more. Applying a sweep blocks the event loop."""
+"""Maximum expired tokens removed per sweep, unless `MAX_TOKENS` requires more. A sweep blocks the event loop."""
 
 EXPIRED_KEPT_MS: Final = 600_000
-"""Milliseconds that an expired token stays stored, because a partitioned node may still have a pending renewal."""
+"""Milliseconds that an expired token normally stays stored: a partitioned node may have a pending renewal."""
 
 TOKEN_BYTES: Final = 32
 
@@ -153,7 +153,7 @@ class Administration:
         return Login(token, self._token_ttl_seconds)
 
     async def _store_token(self, issue: Callable[[Users], Change], deadline: float) -> None:
-        """Write a token without `Grouping`: logins don't increase the auth revision, so they never conflict."""
+        """Write a token without `Grouping`: logins keep the auth revision, so they don't conflict with each other."""
         while True:
             await self._node.catch_up(deadline)
             try:
@@ -391,7 +391,8 @@ def _root_is_needed() -> UsersChangeRefused:
 def _tokens_to_evict(tokens: Mapping[bytes, Token]) -> list[bytes]:
     """Return the digests of the tokens to remove: long-expired ones, or those that expire first.
 
-    Logins are cheap, so a user that holds over half of the tokens loses its own first.
+    Logins are cheap, so if one user would still hold half of `MAX_TOKENS` after the eviction, only its tokens are
+    evicted to meet the limit.
     """
     oldest_ms = time() * 1000 - EXPIRED_KEPT_MS
     expired = [digest for digest, token in tokens.items() if token.expires_at_ms < oldest_ms]

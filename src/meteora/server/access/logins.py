@@ -2,7 +2,8 @@
 
 Rules:
 
-- The delay grows with each failed attempt. Failures are counted per name, per address, and per pair of both.
+- After `FREE_FAILURES`, the delay doubles with each failure, up to a maximum. Failures are counted per name, per
+  address, and per pair of both.
 - At an address from which a user has logged in before, only that pair's failures count. So failures under the same name
   elsewhere don't lock the user out.
 - A repeated wrong password is not a new guess: it delays only attempts with that name and password. So a client with a
@@ -53,7 +54,7 @@ class Logins:
         """Failures by `fingerprint`, the oldest first."""
         self._key = os.urandom(32)
         self.succeeded = self.failed = 0
-        """Numbers of successful and failed logins since the node started."""
+        """Numbers of successful and failed password checks since the node started."""
         self.refused = 0
         """Number of logins throttled without a password check."""
 

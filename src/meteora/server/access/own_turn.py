@@ -1,4 +1,4 @@
-"""Takes turns with the other members to change users and roles (see `meteora.node.requests.turns`)."""
+"""This node's side of the leader's advisory lock on user and role changes (`meteora.node.requests.turns`)."""
 
 from typing import Final
 
@@ -9,29 +9,29 @@ from meteora.pb import peer_pb2
 from meteora.server.leader_connection import LeaderConnection, cancel_on_leader_change
 
 WAIT_SECONDS: Final = 1.5 * TURN_SECONDS
-"""Seconds that a follower waits for its turn before it proceeds anyway. This outlasts a failed member's turn."""
+"""Seconds that a follower waits for the auth change lock before it proceeds. A failed holder's lock expires sooner."""
 
 
 class OwnTurn:
-    """Acquires and releases this node's turn. If the leader grants none, the node races with the other members."""
+    """Acquires and releases the leader's advisory lock on auth changes. Without it, members' changes may conflict."""
 
     def __init__(self, node: Node, line: LeaderConnection | None) -> None:
         self._node = node
         self._line = line
         self._is_granted = False
-        """Whether another member has granted the current turn."""
+        """Whether this node acquired the lock from a remote leader and must release it there."""
         self._term_without_turns = 0
         """The last term whose leader did not support `UsersTurn`."""
 
     async def take(self) -> None:
-        """Wait for this node's turn."""
+        """Wait for the lock. A follower proceeds without it if the request fails."""
         if self._node.leads:
             await self._node.users_turns.take(self._node.node_id)
         else:
             self._is_granted = await self._ask(ends=False)
 
     async def end(self) -> None:
-        """Release the turn to the next member."""
+        """Release the lock, if this node holds it."""
         self._node.users_turns.end(self._node.node_id)
         if self._is_granted:
             self._is_granted = False
@@ -53,7 +53,7 @@ class OwnTurn:
 
 
 async def answer_turn(node: Node, request: peer_pb2.UsersTurnReq) -> peer_pb2.UsersTurnReply:
-    """Serve another member's request to acquire or release its turn."""
+    """Serve another member's request to acquire or release the advisory lock on auth changes."""
     if request.ends:
         node.users_turns.end(request.node_id)
     else:

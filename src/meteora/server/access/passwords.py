@@ -158,7 +158,7 @@ class Passwords:
 
 
 async def _settle(result: asyncio.Future[T], work: Callable[[], Awaitable[T]]) -> None:
-    """Run `work` and set its outcome on `result`, unless the caller has cancelled."""
+    """Run `work`. Set its outcome on `result` unless the caller has cancelled that future."""
     try:
         value = await work()
     except Exception as error:  # noqa: BLE001  the caller gets it

@@ -24,7 +24,7 @@ class Obstacle(Enum):
 
 
 class UsersChangeRefused(ChangeRefused):
-    """A change of users and roles that can't be made now."""
+    """A rejected login or change to users and roles, with its reason code."""
 
     def __init__(self, obstacle: Obstacle, message: str) -> None:
         super().__init__(message)

@@ -1,6 +1,6 @@
 """Concurrency limits for expensive methods.
 
-Rule: no user can take all slots, and non-root users take none of root's.
+Each user has its own limit. Non-root users also share a total limit, which does not apply to root users.
 """
 
 from collections import Counter

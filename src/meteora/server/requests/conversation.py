@@ -1,4 +1,4 @@
-"""Applies the request policy to streams whose handlers run without a task."""
+"""Applies the request policy to bidirectional streams whose handlers need no asyncio task."""
 
 from collections.abc import Callable
 
@@ -12,7 +12,7 @@ from meteora.server.requests.request import Request
 
 
 class Conversation(Duplex):
-    """Base class for a service's `Duplex`. It holds a long-call slot and keeps the caller's token alive."""
+    """Base class for a bidirectional stream's handler. It manages the call's slot and its use of the auth token."""
 
     def __init__(self, request: Request) -> None:
         Duplex.__init__(self)
@@ -44,7 +44,7 @@ class Conversation(Duplex):
         )
 
     def close(self, error: BaseException | None) -> None:
-        """Pass the call's record to the journal, and raise the status of its error."""
+        """Release the call's resources, finish its request record, and raise the gRPC status for `error`, if any."""
         if self.slots is not None:
             self.slots.close()
         if self._token is not None:

@@ -59,7 +59,7 @@ def outcome_of(error: RequestError) -> str:
 
 
 def raise_status(error: BaseException, _metadata: Mapping[bytes, bytes]) -> None:
-    """Raise `CallFailed` for a handler's request, decoding or storage error. Return for any other error."""
+    """Raise `CallFailed` for a `RequestError`, `DecodeError` or `StorageError`. Return for any other error."""
     if isinstance(error, RequestError):
         code, outcome = _status_of(error)
         raise aborted(code, str(error), ((OUTCOME_KEY, outcome),))

@@ -122,7 +122,7 @@ REASONS: Final = {
     Refusal.LEASE_EXISTS: Reason.LEASE_EXISTS,
     Refusal.TOO_COSTLY: Reason.TOO_COSTLY,
 }
-"""etcd's error for each rejection by the state machine."""
+"""etcd's errors for the state machine's rejections of KV and lease requests."""
 
 REASONS_OF_PUT: Final = {**REASONS, Refusal.NO_KEY_NOR_LEASE: Reason.LEASE_NOT_FOUND}
 """`REASONS` for a put outside a transaction, where etcd checks the lease first."""

@@ -1,4 +1,4 @@
-"""Applies the request policy to unary calls whose handlers run without a task."""
+"""Applies the request policy to unary calls whose handlers need no asyncio task."""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -22,7 +22,7 @@ class FastEntry:
     async def serve(
         self, encoded: bytes, metadata: dict[bytes, bytes], timeout_seconds: float | None, remote: Remote
     ) -> bytes | Parts:
-        """Return the handler's response, and pass the request's record to the journal. Raises `CallFailed`."""
+        """Run the handler, record the request for logs and auditing, and return the response. Raises `CallFailed`."""
         request = Request(self._policy, self._rpc, metadata, timeout_seconds, remote)
         request.size_bytes = len(encoded)
         try:

@@ -86,9 +86,9 @@ class Gate:
         """Cached callers by user name."""
         self._known_at_revision = 0
         self.unauthenticated = 0
-        """Number of requests and batch operations rejected because the caller was not logged in."""
+        """Number of `Unauthenticated` errors returned for a missing or invalid token."""
         self.denied = 0
-        """Number of requests and batch operations rejected with `PermissionDenied`."""
+        """Number of `PermissionDenied` errors that this gate has created."""
         self._refusals = OnceLog(_log, again_after_seconds=LOG_REPEAT_SECONDS)
 
     # Authentication
@@ -154,7 +154,7 @@ class Gate:
             raise self.refusal(caller, credential, f"may not perform this operation: it needs the role {ROOT}")
 
     def refusal(self, caller: Caller, credential: Credential, why: str) -> Unauthenticated | PermissionDenied:
-        """Count and log a rejection, and return its error. In the message, `why` follows "user NAME"."""
+        """Count and log a rejection, and return its error. For a known user, the message is "user NAME" plus `why`."""
         if caller.kind is Kind.NOBODY:
             return self._unknown(credential)
         self.denied += 1
@@ -189,7 +189,7 @@ class Gate:
     # Tokens
 
     def _may_be_newer(self, credential: str | CertificateName) -> bool:
-        """Return whether a credential is invalid here, and another node may know its token, renewal or user."""
+        """Return whether a credential is unknown here, or is an expired token that another node may have renewed."""
         if isinstance(credential, CertificateName):
             return credential.name not in self.users.users
         known = self._look_up(credential)

@@ -1,7 +1,7 @@
 """Limits long-lived calls to a share of the request slots.
 
-Rule: watches leave slots for locks, both leave slots for keepalives, and all leave slots for short calls. Half of the
-slots that one kind leaves to the next are a reserve for clients with few long-lived calls.
+As the slots fill up, watches are rejected first, then locks, then keepalives, so short calls keep some slots. A client
+with few long-lived calls may exceed a shared limit by up to `RESERVE` of the slots.
 """
 
 from math import ceil
@@ -16,7 +16,7 @@ from meteora.server.requests.errors import NOT_APPLIED_METADATA
 WATCHING: Final = 28 / 32
 LOCKING: Final = 29 / 32
 RENEWING: Final = 30 / 32
-"""Fraction of the slots held by long-lived calls at which the node rejects a new call of each kind."""
+"""Fraction of the slots held by long-lived calls at which the node starts to reject new calls of each kind."""
 
 RESERVE: Final = 1 / 64
 
@@ -27,7 +27,7 @@ class LongCalls:
     def __init__(self, bounds: Bounds) -> None:
         self.bounds = bounds
         self.counts: dict[object, int] = {}
-        """Open calls by scope."""
+        """Number of open calls in each scope that has a limit, such as the node or one connection."""
 
 
 class Slots:

@@ -28,7 +28,7 @@ class Trait(Flag):
     KV_PORT = auto()
     RAFT_PORT = auto()
     MAJORITY = auto()
-    """The health service reports the service as serving only while the node can reach a quorum."""
+    """The service needs a quorum, so its gRPC health status depends on the node having a leader."""
     RESERVED = auto()
     """The service has reserved slots on the KV port, so it responds under overload."""
     ETCD = auto()
@@ -44,11 +44,11 @@ class Trait(Flag):
     CONTEXT = auto()
     """The handler takes a `ServerCall` instead of a `Request`, because it belongs to a library or the transport."""
     FAST = auto()
-    """The handler runs without a task, and its messages are encoded: see `meteora.rpc.host.driver`."""
+    """The handler needs no asyncio task, and takes and returns encoded messages: see `meteora.rpc.host.driver`."""
     DUPLEX = auto()
     """The handler takes the call and the `Request`, and returns a `Conversation`."""
     UNAUDITED = auto()
-    """The audit log omits the method: it only reads or renews a lease, and is not administrative."""
+    """The audit log omits the method's calls, such as reads and lease renewals."""
     COUNTED = auto()
     """The status page counts and times the method's calls as client requests."""
     LASTS = auto()
@@ -80,9 +80,9 @@ class Rpc:
         self.is_served_while_closed = Trait.WHILE_CLOSED in traits
         self.is_audited = Trait.UNAUDITED not in traits
         self.is_brief = needs in (Needs.KEYS, Needs.LOGIN) and Trait.LASTS not in traits
-        """Whether the method waits only for the cluster, so a long duration counts as slow."""
+        """Whether the method is expected to finish quickly, so a long call may be logged as slow."""
         self.share = next((share for trait, share in _SHARES.items() if trait in traits), None)
-        """Fraction of the slots held by long-lived calls at which this method is rejected; None for no limit."""
+        """Fraction of slots held by long-lived calls at which this method's rejections start, or None."""
         self.raise_status = etcd_errors.raise_status if self.is_from_etcd else errors.raise_status
         """Raises the status and message that this API's clients expect for an error."""
         if action := etcd_errors.WATCH_RESUME_METHODS.get(f"/{self.name}"):
@@ -166,7 +166,7 @@ _ROWS: Final = (
         ChangeConfig=(Needs.ROOT, Trait.NONE),
         TransferLeadership=(Needs.ROOT, Trait.NONE),
     ),
-    # User authentication does not cover peers: see docs/reference/security.md for how to protect the Raft port.
+    # Raft traffic needs no login: see docs/reference/security.md for how to protect the Raft port.
     *_service(
         "meteora.peer.PeerService",
         Trait.RAFT_PORT,

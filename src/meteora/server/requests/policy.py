@@ -12,7 +12,7 @@ from meteora.server.requests.limits import Limits
 ANSWER_MARGIN_SECONDS: Final = 0.25
 """Seconds by which the node's deadline precedes the client's, so the client gets a response before it times out.
 
-This covers two ticks and the return trip.
+This allows for the node's periodic timeout check and the return trip. The margin is at most half of a short timeout.
 """
 
 
@@ -69,7 +69,7 @@ class Policy:
         return forwards or node.leads
 
     def unserved(self, cause: NotApplied | Overloaded, *, may_be_applied: bool) -> RequestError:
-        """Return the error for a write whose `is_served_here` raised `cause`. A retry `may_be_applied` anyway."""
+        """Return the error for a write whose admission raised `cause`. Pass `may_be_applied` for a retry."""
         if not isinstance(cause, _NoLeader):
             return self.node.unanswered(cause, may_be_applied=may_be_applied)
         return (

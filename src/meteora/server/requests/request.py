@@ -85,9 +85,9 @@ class Request(Record):
         self._caller: Caller | None = None
         self._call: ServerCall | None = None
         self.may_outlast_token = False
-        """Whether the call is a stream or has a task. If so, each check validates the token again."""
+        """Whether the token may expire during the call. If so, `caller` validates it again each time."""
         self._deferred_error: NotApplied | Overloaded | None = None
-        """The reason why `wait` found no leader, or could not catch up."""
+        """The error from waiting for a leader or catching up, which `reads_here` and `writes_here` report."""
         self._is_here = True
         self._are_permissions_confirmed = False
         self.has_current_keys = False
@@ -111,7 +111,7 @@ class Request(Record):
 
     @property
     def was_forwarded(self) -> bool:
-        """Whether another node forwarded this request."""
+        """Whether the metadata marks this request as forwarded by another node."""
         return FORWARDED_KEY.encode() in self.metadata
 
     @property
@@ -205,7 +205,7 @@ class Request(Record):
         await self._policy.gate.admit(self._credential, self.deadline, is_root_needed=True)
 
     def refusal(self, why: str) -> RequestError:
-        """Return the error for a caller that lacks a permission. In the message, `why` follows "user NAME"."""
+        """Count and log a rejection of this caller, and return its error; see `Gate.refusal`."""
         return self._policy.gate.refusal(self.caller(), self._credential, why)
 
     def ensure_fits(self, value: bytes) -> None:
@@ -377,8 +377,8 @@ class Request(Record):
     async def wait(self, needs_leader: bool) -> None:
         """Identify the caller and, with `needs_leader`, wait until this node's state is recent.
 
-        Raises `Unauthenticated`. With `needs_leader`, a failure to catch up is deferred to `reads_here` and
-        `writes_here`.
+        Raises the errors of `wait_for_wanted_leader` and `identify`. With `needs_leader`, a failure to catch up is
+        deferred to `reads_here` and `writes_here`.
         """
         self.awaits_admission = True
         await self.wait_for_wanted_leader()
@@ -394,7 +394,10 @@ class Request(Record):
         self.awaits_admission = False
 
     async def wait_for_wanted_leader(self) -> None:
-        """Wait out an election if the caller `wants_leader`: Kubernetes reopens a killed node's watches immediately."""
+        """Wait for a leader if the caller requires one. Raises `NotApplied` if none is elected in time.
+
+        Failing immediately would reject the watches that Kubernetes reopens right after the leader is killed.
+        """
         node = self._policy.node
         if self.wants_leader and not node.leader_id:
             has_leader = await node.leadership.wait_for_leader(min(self.deadline, node.watches.leaderless_at))

@@ -91,7 +91,7 @@ class PolicyServer:
 
     @contextmanager
     def _request(self, rpc: Rpc, message: object, call: ServerCall) -> Iterator[Request]:
-        """Yield a call's `Request`. On exit, pass its record to the journal and convert any error to a status."""
+        """Yield a call's `Request`. On exit, record it for logs and auditing, and convert known errors to statuses."""
         request = Request(self._policy, rpc, call.metadata, call.time_remaining(), call.stream)
         request.attach(call, accepts_members=self._takes_members)
         request.message = message

@@ -46,7 +46,7 @@ class StreamPermissions:
         return self._caller is not NOBODY
 
     def caller(self) -> Caller:
-        """Return the caller: the same object until users or roles change. Raises `Unauthenticated`."""
+        """Return the caller: the same object until users or roles change. Raises unless `is_logged_in`."""
         if not self.is_logged_in():
             raise self.refusal("is not logged in")
         return self._caller

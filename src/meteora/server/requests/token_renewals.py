@@ -5,7 +5,7 @@ TTL. A node renews a token by writing a later expiry to the replicated state, as
 
 Rules:
 
-- A token is valid for its TTL after each use. No request waits for a renewal.
+- Each use extends a token's life to at least its TTL. No request waits for a renewal.
 - A renewal is conditional on an auth revision at which the token existed. So it never revives a token that was revoked
   by a user deletion or a password change.
 """

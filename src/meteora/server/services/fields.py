@@ -1,8 +1,8 @@
 """A minimal protobuf decoder for requests.
 
 With protobuf's message classes, a get costs a fifth more CPU, and a transaction a third more. Protobuf also parses only
-49 of a transaction's 128 nesting levels. This decoder accepts only the canonical form: known fields, no duplicates,
-minimal varints. Protobuf first re-encodes any other message in that form.
+49 of a transaction's 128 nesting levels. This decoder expects the canonical form: known fields, no duplicates, minimal
+varints. If it rejects a message, protobuf re-encodes the message in that form.
 """
 
 from collections.abc import Callable
@@ -97,7 +97,7 @@ class Fields:
         return self._number
 
     def enum(self) -> int:
-        """Return the current field as an enum, without its sign."""
+        """Return the current field as an enum value: its low 32 bits, unsigned."""
         return self.number() & 0xFFFF_FFFF
 
     def text(self) -> bytes:

@@ -136,7 +136,7 @@ class Services:
         ports.serve(add_HealthServicer_to_server, self.health.servicer)
 
     def _register_etcd(self, ports: Ports) -> None:
-        """Register etcd's services, and the two of our own that build on them."""
+        """Register etcd's services, and the two Meteora services that build on them."""
         backend = self._backend
         config, node, cluster, cluster_id = backend.config, backend.node, backend.cluster, backend.cluster.cluster_id
         kv = EtcdKvService(node, cluster_id, config.max_request_bytes, config.max_buffered_bytes, config.max_txn_ops)

@@ -1,10 +1,10 @@
 """Builds etcd's responses to ranges, writes and transactions from one view of the state.
 
-A response is built after its transaction is applied, so each read in it sees the keys at the transaction's revision.
-Keys that a later operation of the transaction changed are read at the previous revision. This works because a key
-changes at most once per revision.
+A response is built after its transaction is applied, so a read without an explicit revision uses the transaction's
+revision. Keys that a later operation of the transaction changed are read at the previous revision. This works because a
+key changes at most once per revision.
 
-If a response needs history that has since been compacted, building it raises `OutcomeUnknown`.
+If a write's response needs history that has since been compacted, building it raises `OutcomeUnknown`.
 """
 
 from bisect import bisect_right
@@ -168,7 +168,7 @@ class _ReadTime:
 
 
 class _ChangedLater:
-    """The keys that a transaction has changed after one of its operations."""
+    """The keys that a transaction first puts or deletes after the operation at `position`."""
 
     def __init__(self, changed: list[_Changed], position: int) -> None:
         self._changed = changed

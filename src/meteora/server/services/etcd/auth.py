@@ -1,8 +1,8 @@
 """`etcdserverpb.Auth`: logins, users and roles, shared with Meteora's own API.
 
-This module only translates messages. The logic is in `meteora.server.access.administration`.
+Logins and changes are delegated to `meteora.server.access.administration`.
 
-etcd clients see the root role only after it has been added explicitly.
+etcd clients see the root role in the role list only after it has been added explicitly.
 """
 
 from base64 import b64decode
@@ -120,7 +120,7 @@ class AuthService:
     async def UserList(  # noqa: N802
         self,
         message: rpc_pb2.AuthUserListRequest,  # noqa: ARG002  it is empty
-        request: Request,  # noqa: ARG002  only root gets here
+        request: Request,  # noqa: ARG002  the caller is already authorized
     ) -> rpc_pb2.AuthUserListResponse:
         """List all users."""
         return self._answer(rpc_pb2.AuthUserListResponse(users=sorted(self._users.users)))
@@ -188,7 +188,7 @@ class AuthService:
     async def RoleList(  # noqa: N802
         self,
         message: rpc_pb2.AuthRoleListRequest,  # noqa: ARG002  it is empty
-        request: Request,  # noqa: ARG002  only root gets here
+        request: Request,  # noqa: ARG002  the caller is already authorized
     ) -> rpc_pb2.AuthRoleListResponse:
         """List all roles."""
         return self._answer(rpc_pb2.AuthRoleListResponse(roles=sorted(self._users.roles)))

@@ -1,17 +1,17 @@
-"""Claims on a lock or an election: leased keys under its name. The oldest claim holds the lock or leads.
+"""The wait queue of a lock or an election. Each waiter puts a leased key, its claim, and the oldest claim wins.
 
 The keys have the format of etcd's Go client: `NAME/LEASE`, with the lease id in hexadecimal. So that client's recipes
 and callers of the Lock and Election services exclude each other.
 
-A claim waits only for its predecessor, so deleting a claim does not wake all waiters.
+A waiter watches only its own key and its predecessor's, so deleting a key does not wake all waiters.
 
-Rule: a waiter acquires the name only through a linearizable read after its wait. A lagging node may have applied the
-deletion of the older claim, but not that of the waiter's own.
+Rule: a waiter acquires the lock only through a linearizable read after its wait. A lagging node may have applied the
+deletion of the older key, but not that of the waiter's own.
 
-Rule: a failed call never takes the name away from another call. Calls with the same lease, such as a retry and its
-first attempt, share a claim, and each of them puts the key. A call does not withdraw a claim that a later call has put.
-Unless a call is known to have created the claim, it withdraws it only while an older claim exists, because an earlier
-call may hold the name.
+Rule: a failed call must not release a lock that another call holds. Calls with the same lease, such as a retry and its
+first attempt, share a key, and each of them puts it. A call that knows the revision of its put does not delete the key
+after a later put. Unless a call is known to have created the key, it deletes it only while an older key exists, because
+an earlier call may hold the lock.
 """
 
 import asyncio
@@ -41,28 +41,28 @@ from meteora.state.keyspace.views import QueryView
 from meteora.state.users import Access
 
 LEASE_SECONDS: Final = 60
-"""TTL in seconds of the lease that the node grants when a claim has none. The node does not renew it."""
+"""TTL in seconds of the lease granted for a Lock or Campaign request without one. The node does not renew it."""
 
 
 _REASONS: Final = {**REASONS, Refusal.NO_LEASE: Reason.LEASE_NOT_FOUND_BY_CLAIM}
 
 
 class Name(NamedTuple):
-    """The name of a lock or an election, as the range of its claims' keys."""
+    """The key range of a lock or an election."""
 
     start: bytes
     end: bytes
 
 
 class Claim(NamedTuple):
-    """A claim's key and create revision."""
+    """The key that a caller put to queue for a lock or an election, and its create revision."""
 
     key: bytes
     revision: int
 
 
 class _Queue(NamedTuple):
-    """A claim, its predecessor if any, and the revision at which they were read."""
+    """A waiter's key, its predecessor if any, and the revision at which they were read."""
 
     claim: Claim
     older: list[KeyValue]
@@ -70,25 +70,25 @@ class _Queue(NamedTuple):
 
 
 def range_of(name: bytes) -> Name:
-    """Return the range of the claims on a name."""
+    """Return the key range of the lock or election with this name."""
     return Name(name + b"/", name + b"0")
 
 
 def if_claim_exists(claim: Claim, *operations: Operation) -> Transaction:
-    """Return a transaction that runs `operations` if the claim exists. For revision 0, the key must not exist."""
+    """Return a transaction that runs `operations` if the key has the given create revision (0: no such key)."""
     compare = Compare(Target.CREATE_REVISION, Relation.EQUAL, claim.key, b"", number=claim.revision)
     return Transaction((compare,), operations, ())
 
 
 class Claims:
-    """Creates, reads and withdraws claims for one node's Lock and Election services."""
+    """Creates, reads and deletes the keys of one node's Lock and Election calls."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
         self._withdrawals: set[asyncio.Task[None]] = set()
 
     async def close(self) -> None:
-        """Wait for all pending withdrawals to finish."""
+        """Wait for the background tasks that delete the keys of failed calls."""
         if self._withdrawals:
             await asyncio.wait(self._withdrawals)
 
@@ -110,14 +110,14 @@ class Claims:
         return await self._node.read_keyspace(read, request.next_deadline(), client=request.client)
 
     async def oldest(self, name: Name, request: Request) -> tuple[KeyValue | None, int]:
-        """Return the oldest claim on a name, or None, and the current revision."""
+        """Return the oldest key of a lock or an election, or None, and the current revision."""
         pairs, revision = await self.read(Query(*name, limit=1, order=Order.CREATE_REVISION), request)
         return (pairs[0] if pairs else None), revision
 
     async def claim(self, name: Name, lease: int, value: bytes, request: Request) -> tuple[Claim, int]:
-        """Claim a name and wait until no older claim exists. Return the claim and the current revision.
+        """Put a lock or election key, and wait until it is the oldest. Return it and the current revision.
 
-        If the call fails or is cancelled, `_withdraw` cleans up the claim.
+        If the call fails or is cancelled after it submits the put, `_withdraw` cleans up.
         """
         needs_lease, lease = not lease, lease or secrets.randbelow(2**63 - 1) + 1
         key = name.start + b"%x" % lease
@@ -138,7 +138,7 @@ class Claims:
         written = self._node.keyspace.transact(put, request.next_deadline(), client=request.client)
         effect: Effect | None = None
         try:
-            # The withdrawal needs the result, too.
+            # Shielded, because `_withdraw` needs the result, too.
             effect = effect_of(await asyncio.shield(written), _REASONS)
             request.note_effect(effect)
             with closing(request.using_token()):
@@ -152,7 +152,7 @@ class Claims:
     async def _wait(
         self, name: Name, key: bytes, put_in: int, request: Request, permissions: StreamPermissions
     ) -> tuple[Claim, int]:
-        """Wait until the claim put at revision `put_in` is the oldest. Return it and the revision of that read."""
+        """Wait until the key put at revision `put_in` is the oldest. Return it and the revision of that read."""
 
         def read(view: QueryView, revisions: Revisions) -> _Queue:
             cache_if_small(_last_before(name, put_in), view, revisions)
@@ -173,7 +173,7 @@ class Claims:
                 await next_item(stream)
 
     async def _read_position(self, query: KeyspaceQuery[_Queue], request: Request) -> _Queue:
-        """Read a claim's queue position. A local read that finds an older claim saves the linearizable read."""
+        """Read a waiter's queue position. A local read that finds an older key saves the linearizable read."""
         found = self._node.report_now(query)
         if found is not None and found.older:
             return found
@@ -189,7 +189,7 @@ class Claims:
         task.add_done_callback(self._withdrawals.discard)
 
     async def _withdraw(self, name: Name, key: bytes, written: Written, request: Request) -> None:
-        """Delete a failed call's claim, unless another call may rely on it. Lease expiry is the fallback."""
+        """Delete a failed call's key, unless another call may rely on it. Lease expiry is the fallback."""
         with suppress(RequestError):
             put_in, is_creator = 0, False
             with suppress(OutcomeUnknown):
@@ -210,7 +210,7 @@ class Claims:
 
 
 def _last_before(name: Name, revision: int) -> Query:
-    """Return the query for the last claim that was made before a revision."""
+    """Return the query for the newest key of a lock or an election that was created before a revision."""
     return Query(
         *name,
         limit=1,

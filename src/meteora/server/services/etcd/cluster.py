@@ -1,6 +1,6 @@
 """`etcdserverpb.Cluster`: the member list and membership changes.
 
-This module only translates messages. `meteora.server.membership.cluster` makes the changes.
+This module validates and translates requests. `meteora.server.membership.cluster` makes the changes.
 
 Rule: a handler makes no linearizable read after a successful change. The client would mistake a failure of that read
 for a failure of the change.

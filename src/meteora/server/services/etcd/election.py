@@ -82,7 +82,7 @@ class ElectionService:
     async def Observe(  # noqa: N802
         self, message: election_pb2.LeaderRequest, request: Request
     ) -> AsyncIterator[election_pb2.LeaderResponse]:
-        """Yield the current leader, then each new value and each new leader."""
+        """Yield the current leader and each value that it proclaims. Once its key is deleted, repeat."""
         name = range_of(message.name)
         await request.admit_read(name)
         request.ensure_may(Access.READ, *name)

@@ -1,4 +1,4 @@
-"""The header that each of etcd's responses begins with."""
+"""Builds the `ResponseHeader` of etcd's responses."""
 
 from typing import Any, Final, TypeVar
 
@@ -38,7 +38,7 @@ class Headers:
         return response
 
     def cached(self, revision: int) -> bytes:
-        """Return the encoded header from a one-entry cache: all watchers of a change get the same header."""
+        """Return the encoded header from a one-entry cache, because consecutive responses often share it."""
         key = revision, self._node.term
         if key != self._cached_for:
             self._cached_for, self._cached = key, self.alone(revision)

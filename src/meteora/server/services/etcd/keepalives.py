@@ -31,7 +31,7 @@ A client that renews sooner may be waiting for each response.
 """
 
 LEADER_CHECK_SECONDS: Final = 0.1
-"""Minimum seconds between leader checks."""
+"""Minimum delay in seconds with which the leader check reschedules itself."""
 
 
 class Keepalives:

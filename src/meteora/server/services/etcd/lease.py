@@ -1,7 +1,7 @@
 """`etcdserverpb.Lease`: leases, whose keys are deleted when their owner stops renewing them.
 
-This module only translates messages. `meteora.node.lease.leases` tracks expiry, and `meteora.server.leases` queries the
-leader. Grants, revokes and TTL queries run without a task.
+`meteora.node.lease.leases` tracks expiry, and `meteora.server.leases` queries the leader. The gRPC handlers for grants,
+revokes and TTL queries don't need an asyncio task.
 """
 
 import asyncio
@@ -66,7 +66,7 @@ class LeaseService:
         if isinstance(result.effect, Refusal):
             raise EtcdError(REASONS[result.effect])
         assert isinstance(result.effect, Grant)
-        # A retry gets the lease that was granted first.
+        # A retry with the same request id gets the lease that was granted first.
         response = request.response = rpc_pb2.LeaseGrantResponse(ID=result.effect.lease, TTL=result.effect.ttl_seconds)
         return self._headers.cached(result.revision) + response.SerializeToString()
 
@@ -103,7 +103,7 @@ class LeaseService:
     def _read_one(
         self, lease: int, wants_keys: bool, view: QueryView, caller: Caller
     ) -> tuple[Lease | None, list[bytes]] | None:
-        """Return a lease and its keys; None if the caller may not see them."""
+        """Return a lease (None if missing) and, on request, its keys. Return None if access is denied."""
         if not (may_read if wants_keys else may_see)(view, caller, lease):
             return None
         cached = self._node.leases_in(view)
@@ -130,7 +130,7 @@ class LeaseService:
             return self._headers.headed(await self._by_end(leases, request), revision)
 
     def _read_all(self, view: QueryView, caller: Caller) -> dict[int, Lease]:
-        """Return the leases that the caller may see. Checking many leases is too slow for the event loop."""
+        """Return the leases that the caller may see. Only a caller with full access is served from the cache."""
         cached, budget = self._node.leases_in(view), Budget(self._buffered_bytes, is_whole=True)
         if cached is not None and caller.has_full_access:
             budget.spend(ITEM_BYTES * len(cached.times))

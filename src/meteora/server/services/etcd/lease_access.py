@@ -3,8 +3,8 @@
 An attached key is deleted with its lease. So a caller that renews or revokes a lease, or attaches a key to it, needs
 write permission on every attached key. A caller may see a lease if it may read all its keys or write all of them.
 
-Rule: a check reads at most one key per permission of the caller, plus one. It reads none for root, or if one permission
-covers the common prefix of the lease's keys.
+Rule: a read or write check looks up at most one key per permission of the caller, plus one. It looks up none for root,
+or if one permission covers the cached common prefix of the lease's keys.
 """
 
 from collections.abc import Callable, Collection
@@ -77,7 +77,7 @@ async def ensure_may_renew(
 ) -> None:
     """Raise `Unauthenticated` or `PermissionDenied` unless a stream's caller may write every key of a lease.
 
-    Only a denial waits for unrelated log entries: a large delete may be removing the key that causes the denial.
+    A denial is confirmed by a linearizable read, because a pending delete may remove the key that causes it.
     """
     await node.rights.confirm_lease(lease, deadline, client)
     query = partial(_may_write_all, (lease,))

@@ -23,7 +23,7 @@ class LockService:
         return self._headers.headed(lock_pb2.LockResponse(key=claim.key), revision)
 
     async def Unlock(self, message: bytes, request: Request) -> bytes:  # noqa: N802
-        """Release a lock. Succeeds if it is already released. Runs without a task."""
+        """Release a lock. Succeeds if it is already released."""
         asked = request.message = lock_pb2.UnlockRequest.FromString(message)
         request.subject = alone(Delete(asked.key))
         effect = await delete_key(self._node, asked.key, request)

@@ -16,7 +16,7 @@ MAX_BYTES: Final = 2 * MAX_REVISION_BYTES
 
 
 class _Senders:
-    """The calls that send the same events, as a `Holder`."""
+    """The calls that send the same events. `HeldBytes` counts and evicts them together."""
 
     def __init__(self) -> None:
         self.owner = object()

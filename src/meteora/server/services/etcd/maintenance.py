@@ -1,6 +1,6 @@
 """`etcdserverpb.Maintenance`: node status, alarms, checksums and snapshots.
 
-A node needs no routine maintenance calls: it compacts and reclaims space automatically.
+By default, a node needs no routine maintenance calls: it compacts and reclaims space automatically.
 """
 
 import re
@@ -169,7 +169,8 @@ class MaintenanceService:
             following_bytes = node.disk_space.usage.stored_bytes
             async with aclosing(sealed_pieces(scan, self._cluster.cluster_id, node.node_id)) as pieces:
                 async for data in pieces:
-                    # An estimate, because tables on disk are compressed. It reaches 0 only with the final digest.
+                    # An estimate, because tables on disk are compressed. A chunk of the digest's size counts as the
+                    # last.
                     following_bytes = 0 if len(data) == DIGEST_BYTES else max(following_bytes - len(data), DIGEST_BYTES)
                     yield data, following_bytes
 

@@ -1,4 +1,4 @@
-"""Ranges, puts, deletes and transactions of etcd's API. Their handlers run without a task.
+"""Ranges, puts, deletes and transactions of etcd's API. Their handlers don't need an asyncio task.
 
 A put or a delete is a transaction with one operation, so `KvOperations._write` handles almost every write. The
 exception is a plain single-key delete: `delete_key` uses a shorter command for it, and also serves `Unlock`.
@@ -35,7 +35,7 @@ _ONE_DELETED: Final = b"\x10\x01"
 
 
 class KvOperations:
-    """The unary methods of `etcdserverpb.KV` on the keys of one node."""
+    """The Range, Put, DeleteRange and Txn methods of `etcdserverpb.KV` on one node."""
 
     def __init__(
         self, node: Node, cluster_id: int, max_request_bytes: int, buffered_bytes: int, max_operations: int
@@ -162,7 +162,10 @@ class KvOperations:
         self.node.keyspace.begin_grant(leases[0], ttl_seconds, request.deadline, request.client)
 
     def _ensure_conditional_put(self, transaction: Transaction, size_bytes: int) -> None:
-        """Reject an oversized transaction, unless it is a conditional put whose value is within the request limit."""
+        """Reject an oversized transaction, unless it is a conditional put within `CONDITION_BYTES` of the limit.
+
+        Each value must still be within the request limit.
+        """
         put = transaction.success[0] if len(transaction.success) == 1 else None
         # The write must stay small enough for a member to forward.
         max_bytes = min(self._max_request_bytes + CONDITION_BYTES, HIGHEST_MAX_REQUEST_BYTES + MAX_KEY_BYTES // 2)
@@ -173,7 +176,7 @@ class KvOperations:
 
 
 async def delete_key(node: Node, key: bytes, request: Request) -> Effect:
-    """Check and apply the delete of one key, which is the request's subject."""
+    """Authorize and apply the delete of one key. The caller must have set `request.subject` to that delete."""
     await request.admit_write(at_once=True)
     request.authorize()
     node.feature_level.ensure(LEVEL_OF_REVISIONS)

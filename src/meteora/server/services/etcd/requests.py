@@ -1,4 +1,4 @@
-"""Parses etcd's requests into queries and transactions, with all checks that need no state.
+"""Parses and validates etcd's KV requests, and converts them into queries and transactions.
 
 The functions are pure. They raise `EtcdError`, `TooCostly`, or protobuf's `DecodeError`.
 """
@@ -34,17 +34,17 @@ this value only for the outermost transaction, so the nesting is never deeper th
 MAX_PARTS: Final = 5_000
 """Maximum compares and operations in a transaction, including nested ones. The event loop checks and applies them.
 
-This allows 64 transactions of 64 operations, the most that etcd accepts on two levels by default. Operations and
-compares that only a raised `--max-txn-ops` allows don't count.
+This allows a branch of 64 nested transactions with 64 operations each, which etcd accepts by default. Entries past the
+first `MAX_OPERATIONS` of a list don't count.
 """
 
 MAX_RANGES: Final = 3 * MAX_OPERATIONS
-"""Maximum ranges that a transaction compares or deletes: as many as fit without nesting.
+"""Maximum ranges that a transaction compares or deletes: as many as fit without nesting by default.
 
 Each range is a scan that delays later writes.
 """
 
-# etcd's enum values equal ours.
+# These lists are indexed by etcd's enum values.
 _ORDERS: Final = list(Order)
 _TARGETS: Final = [each for each in Target if each <= Target.LEASE]
 _RELATIONS: Final = list(Relation)

@@ -51,7 +51,7 @@ class EtcdSnapshots:
         if not is_current:
             _log.warning("no leader: the snapshot may lack writes", revision=node.revision)
         self._warn_of_passwords()
-        # The margin keeps concurrent writes from raising the disk space alarm.
+        # The margin leaves space for concurrent writes before the disk space alarm is raised.
         reserve_bytes = int(node.disk_space.usage.min_free_bytes * DISK_CLEARED_AT)
         scratch = Scratch(self._directory, reserve_bytes, has_log=True)
         size_bytes = sent_bytes = 0

@@ -1,9 +1,9 @@
 """`etcdserverpb.Watch`: streams of key changes.
 
-This module only translates messages. `meteora.node.watch.watches` decides which watch gets which event, and in which
-order.
+This module translates messages and checks permissions. `meteora.node.watch.watches` decides which watch gets which
+event, and in which order.
 
-Responses are assembled from encoded pieces, because watchers of the same keys share everything but the watch id.
+Responses are assembled from encoded fields, because watchers of the same keys share everything but the watch id.
 Protobuf allows a message's fields in any order.
 """
 
@@ -34,7 +34,7 @@ FRAGMENT_BYTES: Final = (2 << 20) - 128
 """Bytes of events per fragment, for clients that request fragments. It leaves space for the header within 2 MiB."""
 
 LONG_BYTES: Final = 1 << 20
-"""Maximum bytes of events that are copied into each response. All watchers share the buffers of larger events."""
+"""Bytes above which events count as large: they are sent from shared buffers, or in fragments on request."""
 
 AT_ONCE_BYTES: Final = 256 << 10
 """Bytes of responses that are written in one batch before flow control applies."""
@@ -103,13 +103,13 @@ class _Client(Conversation):
         """The remaining responses of the last dequeued item."""
         self._large_item: Events | None = None
         self._confirming: asyncio.Task[None] | None = None
-        """Task that confirms permissions before it creates a watch that the local state denies.
+        """Task that brings the auth state up to date before it handles a create request that would be denied.
 
         Later requests wait for it.
         """
 
     async def begin(self) -> None:
-        """Open the node's stream."""
+        """Identify the caller and open a watch stream on the node."""
         node, request = self._service.node, self.request
         node.feature_level.ensure(LEVEL_OF_REVISIONS)
         # An unauthenticated caller gets an error for each create request, not for the stream.
@@ -180,7 +180,7 @@ class _Client(Conversation):
         self.stream.answer(self._response(self._shown_revision(), **fields))
 
     def _shown_revision(self) -> int:
-        """Return the stream's revision; 0 for a caller without a login."""
+        """Return the stream's revision, or 0 if auth is enabled and the caller is not logged in."""
         return self.stream.revision if self._permissions.is_logged_in() else 0
 
     def _begin(self, request: rpc_pb2.WatchCreateRequest) -> Watch:

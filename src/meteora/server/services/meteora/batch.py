@@ -2,7 +2,7 @@
 
 Rules:
 
-- An operation has the same outcome as it would have in a call of its own, regardless of the other operations.
+- Once the batch is admitted, each operation succeeds or fails separately.
 - All operations are queued before any is awaited, and none needs a task. This makes a batch cheap.
 - Cancelling the call cancels its operations. A write continues if its retry is also waiting for it.
 """
@@ -209,7 +209,7 @@ class _Batch:
                 _note(self._parts[position], each.future)
 
     def log_deletes(self) -> None:
-        """Log the caller if the batch has deleted many keys. Call it after `abandon`."""
+        """Log a warning if the batch has deleted many keys, or may have. Call it after `abandon`."""
         if len(self._deletes) < LARGE_DELETE_KEYS:
             return
         deleted: list[Record] = []

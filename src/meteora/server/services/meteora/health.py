@@ -1,7 +1,7 @@
 """gRPC's health service, which reports to load balancers and probes which services this node can serve.
 
-- Services that need a quorum are serving once the node is ready (as in `/readyz`), until no leader can confirm a read.
-  A quick election is not reported.
+- Services that need a quorum are serving once a leader has confirmed a read, and then while the node is alive and knows
+  a leader. A quick election is not reported.
 - All other services, and the whole server (the empty name), are serving while the node is alive (as in `/livez`).
   Kubernetes checks the empty name by default and restarts a container that is not serving, but a restart does not
   restore a quorum.

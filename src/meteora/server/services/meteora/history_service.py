@@ -42,10 +42,10 @@ BYTE_SECONDS: Final = 1 / (1 << 20)
 """Seconds per key and per byte that are added to an undo's write timeout. A retry would only add load."""
 
 RECEIVE_SECONDS: Final = 60.0
-"""Seconds for a caller to send its plan, plus the transfer time of the received bytes on the slowest link."""
+"""Seconds for a caller to send its plan. The transfer time of the received bytes at 1 Mbit/s is added."""
 
 MAX_REVERTS: Final = 4
-"""Maximum number of non-root users' plans in a node's memory. Each user has at most one."""
+"""Maximum concurrent `Revert` calls by non-root users on a node. Each user may have one."""
 
 _KIND: Final = CommandKind.RANGE_TRANSACTION
 """An undo's command kind. It gets its own log entry, which is applied on a thread if it is large."""
@@ -73,7 +73,7 @@ class _PlannedChange(NamedTuple):
 
     key: bytes
     value: bytes | None
-    """None deletes the key."""
+    """The value to put, or None to delete the key."""
     mod_revision: int
 
 
@@ -123,7 +123,7 @@ class HistoryService:
         return await self._apply(prepared, planned_at, undo.keys, permissions, request, request_id)
 
     async def Revert(self, messages: AsyncIterator[history_pb2.RevertReq], request: Request) -> history_pb2.UndoReply:  # noqa: N802
-        """Apply a plan that the caller has made."""
+        """Apply an undo plan that the client has computed."""
         await request.take_write()
         permissions = request.permissions()
         with ExitStack() as held:
@@ -211,7 +211,7 @@ def _undo_of(message: history_pb2.UndoReq, request: Request) -> Undo:
 
 
 def _ensure_may(permissions: StreamPermissions, prefix: _Range | None, steps: Sequence[Step]) -> None:
-    """Reject a caller that lacks a permission. The error names no key, so it can't reveal one."""
+    """Reject a caller that lacks a permission. The error does not reveal the keys of `steps`."""
     caller = permissions.caller()
     if prefix is not None:
         permissions.ensure_may(Access.READ, *prefix)
@@ -253,8 +253,8 @@ async def _received(
 ) -> tuple[list[_PlannedChange], int]:
     """Receive a plan and its `planned_at`. Fail at the first key that exceeds a limit or is not permitted.
 
-    `acquire_slot` is called at the first permitted key, so an unauthorized caller can't occupy a slot. Only the message
-    size limits a value, because it may have been stored under a higher `--max-request-bytes`.
+    `acquire_slot` is called at the first permitted key, so an unauthorized caller can't occupy a slot. Values are not
+    checked against `--max-request-bytes`, because they may have been stored under a higher limit.
     """
     changes: list[_PlannedChange] = []
     size_bytes, began_at = 0, asyncio.get_running_loop().time()

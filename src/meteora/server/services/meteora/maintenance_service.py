@@ -14,17 +14,17 @@ from meteora.server.requests.request import PART_TIMEOUT_SECONDS, Request
 from meteora.state.keyspace.lease_reads import LeasedKeys
 
 MESSAGE_BYTES: Final = 1 << 20
-"""Bytes of backup data per message. Stock gRPC clients reject messages above 4 MiB, and a record may be larger."""
+"""Maximum bytes of backup data per message. gRPC clients accept 4 MiB by default, and a record may be larger."""
 
 EXPORT_RECORDS: Final = 512
-"""Records per export message. Building their protobuf objects blocks the event loop for about 0.5 ms."""
+"""Maximum records per export message. Building their protobuf objects blocks the event loop for about 0.5 ms."""
 
 MAX_TIMED_REVISIONS: Final = 10_000
 """Maximum revisions per `RevisionTimes` request: about 15 ms on the event loop."""
 
 
 class MaintenanceService:
-    """Serves backups, exports and revision times. Each handler rechecks the caller after it has waited."""
+    """Serves backups, exports and revision times. Each handler rechecks the caller before its first response."""
 
     def __init__(self, node: Node, cluster_id: int) -> None:
         self._node = node
@@ -50,7 +50,7 @@ class MaintenanceService:
     # `Backup` and `Export` write to the call instead of yielding, so that `_send` can time out a slow client.
 
     async def Backup(self, message: maintenance_pb2.BackupReq, request: Request) -> None:  # noqa: N802  the name in the proto
-        """Send the state at one index, as a file."""
+        """Stream a backup file of the state at one applied index."""
         scans = self._node.scans
         async with scans.everything(request.deadline, serializable=message.serializable) as scan:
             request.ensure_allowed()

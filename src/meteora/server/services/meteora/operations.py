@@ -34,7 +34,7 @@ _DELETE_TELL_REVISION: Final = 3
 
 
 class WrongLeader(NotApplied):
-    """The error in the record of a write that is answered with WRONG_LEADER."""
+    """The error recorded for a write that is redirected with WRONG_LEADER."""
 
 
 def may_get(request: Request, key: bytes, serializable: bool) -> bool:
@@ -51,7 +51,7 @@ def queue_get(node: Node, request: Request, key: bytes, serializable: bool) -> a
 
 
 def ensure_may_read(request: Request, key: bytes) -> None:
-    """Check a read again: the entries that the node has applied for it may have revoked the permission."""
+    """Recheck read permission: entries applied while the read waited may have revoked it."""
     if request.have_users_changed:
         request.ensure_may(Access.READ, key)
 

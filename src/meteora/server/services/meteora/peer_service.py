@@ -34,7 +34,7 @@ class PeerService(PeerReceiver):
         message: peer_pb2.MeetReq,
         request: Request,  # noqa: ARG002  nothing is refused
     ) -> peer_pb2.MeetReply:
-        """Return this node's identity and, to a member of the same cluster, the peer addresses."""
+        """Return this node's identity and, to a caller with the same cluster id, the peer addresses."""
         return self._cluster.introduction(message, self._instance_id)
 
     async def Leases(  # type: ignore[override]  # noqa: N802  it takes a `Request`
@@ -48,11 +48,11 @@ class PeerService(PeerReceiver):
         message: peer_pb2.UsersTurnReq,
         request: Request,  # noqa: ARG002  the policy has admitted the member
     ) -> peer_pb2.UsersTurnReply:
-        """Begin or end a member's turn to change users and roles."""
+        """Acquire or release, for a member, the leader's lock that serializes changes to users and roles."""
         return await answer_turn(self._node, message)
 
     def _warn_of_wildcards(self, newcomer_address: str, caller: str) -> None:
-        """Warn if the joining node is on another host and either node advertises a wildcard address."""
+        """Warn if the joining node connects from a non-loopback address and either node advertises a wildcard."""
         if caller.startswith(("ipv4:127.", "ipv6:[::1]", "ipv6:%5B::1%5D", "unix:")):
             return
         for address in (self._own_address, newcomer_address):

@@ -107,7 +107,7 @@ class RaftService:
     async def ChangeConfig(  # noqa: N802  the method's name in the proto
         self, message: raft_pb2.ConfChange, request: Request
     ) -> raft_pb2.ChangeReply:
-        """Add, promote or remove a member."""
+        """Add, promote, update or remove a member."""
         with suppress(DecodeError):
             request.message = message, common_pb2.NodeAddress.FromString(message.context)
         return self._replies.change(await self._cluster.change(message, request))

@@ -1,4 +1,4 @@
-"""`meteora.round.RoundService`: group commit for clients that change the same keys. Handlers run without a task."""
+"""`meteora.round.RoundService`: group commit for clients that change the same keys."""
 
 from functools import partial
 from itertools import count
@@ -14,7 +14,7 @@ from meteora.state.users import Access, Permission
 
 
 class RoundService:
-    """Serves one node's rounds. Clients prefer the leader, so they usually share its rounds."""
+    """Serves group commits ("rounds") on one node. Clients prefer the leader, so they usually commit together."""
 
     def __init__(self, kv: KvService) -> None:
         self._operations = kv.operations
@@ -22,7 +22,7 @@ class RoundService:
         self._numbers = count(1)
 
     async def Enter(self, message: bytes, request: Request) -> bytes:  # noqa: N802  as in the proto
-        """Wait for the ticket of a prefix."""
+        """Wait for a prefix's ticket: the right to add the next transaction to its group commit."""
         asked = round_pb2.EnterReq.FromString(message)
         prefix = asked.prefix
         await request.admit_read(prefix_range(prefix))
@@ -35,7 +35,7 @@ class RoundService:
         return reply.SerializeToString()
 
     async def Commit(self, message: bytes, request: Request) -> bytes | Parts:  # noqa: N802
-        """Apply a transaction at the end of its round, or immediately if it is a retry or its ticket has expired."""
+        """Apply a transaction with its group commit, or immediately if it is a retry or its ticket has expired."""
         asked, request_id = round_pb2.CommitReq.FromString(message), request.request_id()
         is_retry = request_id is not None and request_id.retry
         needs = [(Access.READWRITE, *prefix_range(asked.ticket.prefix))]
@@ -67,7 +67,7 @@ class RoundService:
         return b""
 
     def _held(self, ticket: round_pb2.Ticket, request: Request) -> Rounds | None:
-        """Return the rounds that a ticket is valid for."""
+        """Return the group commit state of a ticket's prefix, or None if the ticket is not valid."""
         _ensure_may(request, ticket.prefix)
         rounds = self._rounds.get(ticket.prefix)
         return rounds if rounds is not None and rounds.is_held_by(ticket.number) else None

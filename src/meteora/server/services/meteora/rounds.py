@@ -1,10 +1,13 @@
-"""The rounds of one prefix: clients hold its ticket one at a time, and their transactions are proposed together.
+"""Group commit for one key prefix.
+
+Clients take turns holding a ticket, which lets them add one transaction to the current batch (a round). The
+transactions of a round are proposed together.
 
 Rules:
 
 - A round only orders attempts. The transactions' compares ensure correctness, with or without rounds.
 - A round ends when no client is waiting, so a single client is never delayed.
-- A round starts once the previous one is applied, so its clients learn of all other writes from their watches.
+- No ticket is issued while a round is being applied, so later clients learn of its writes from their watches.
 - A client sees an earlier transaction only if it may read all keys that the transaction names.
 """
 
@@ -19,7 +22,7 @@ ROUND_SECONDS: Final = 0.02
 """Maximum seconds that a transaction waits for later ones."""
 
 ROUND_BYTES: Final = 64 << 10
-"""Bytes of transactions at which a round ends, because each later client would receive all of them."""
+"""Bytes of transactions at which a group commit is proposed. Each joining client receives the earlier ones."""
 
 TICKET_SECONDS: Final = 0.2
 """Seconds after which a ticket expires, and after which an idle prefix is dropped."""
@@ -41,7 +44,7 @@ class _Held(NamedTuple):
 
 
 class Rounds:
-    """The clients that wait for one prefix, and the transactions of its current round."""
+    """The group commit state of one prefix: the waiting clients and the transactions of the current batch."""
 
     def __init__(self, prefix: bytes, numbers: Iterator[int], forget: Callable[[], object]) -> None:
         """`numbers` yields nonzero ticket numbers. `forget` is called when this object is no longer in use."""
@@ -53,7 +56,7 @@ class Rounds:
         self._ticket = 0
         """The number of the outstanding ticket, or 0."""
         self._is_alone = False
-        """Whether the latest ticket holder needs a round of its own."""
+        """Whether the latest ticket holder asked not to be batched with other clients."""
         self._held: list[_Held] = []
         self._held_bytes = 0
         self._unapplied = 0
