@@ -183,7 +183,9 @@ class Holds(Generic[B]):
             or opened[0].wrapper not in {None, _wrapper(frame)}
         ):
             return []
-        log_warning("releasing a lock that another caller has entered", lock=self._name, remedy="use `acquire`")
+        log_warning(
+            "releasing a lock that another caller acquired with `__enter__`", lock=self._name, remedy="use `acquire`"
+        )
         return opened
 
     def to_exit(self, caller: object, frame: FrameType, entered: Hold | None) -> list[Hold]:
