@@ -1,4 +1,4 @@
-"""Plain HTTP on a port that also serves gRPC: requests, responses and routing.
+"""Plain HTTP, usually on a port that also serves gRPC: requests, responses and routing.
 
 `messages` defines the request and response types. `application` routes requests to handlers and enforces the shared
 limits. `over_http2` adapts HTTP/2 requests, and `meteora.http1` adapts HTTP/1.1 requests.
@@ -6,8 +6,8 @@ limits. `over_http2` adapts HTTP/2 requests, and `meteora.http1` adapts HTTP/1.1
 Rules:
 
 - A handler receives a complete request and is independent of the HTTP version.
-- All memory that a client can consume is bounded by named limits. A client that reads too slowly is disconnected.
-- GET and HEAD have no side effects, because any web page can make a browser send them.
+- Named limits bound the memory that a client can consume. A response is aborted if the client reads it too slowly.
+- GET and HEAD must not change stored data, because any web page can make a browser send them.
 """
 
 from meteora.web.application import Handler, WebApplication

@@ -15,8 +15,9 @@ from meteora.web.origins import Origins
 Handler = Callable[[Request], Awaitable[Response]]
 
 MAX_REQUESTS: Final = 1024
-"""Maximum concurrent requests across all connections, counted separately for POST and for other methods. Otherwise POST
-requests that are waiting for a leader could make the node fail its health probes.
+"""Maximum concurrent handler calls per application, counted separately for POST and for other methods.
+
+Otherwise POST requests that are waiting for a leader could make the node fail its health probes.
 """
 
 MAX_BODIES_BYTES: Final = 64 << 20
@@ -37,24 +38,24 @@ class WebApplication:
         self._handlers: dict[str, dict[str, Handler]] = {}
         """Handlers by path and method."""
         self._streams: set[str] = set()
-        """Paths whose responses stream until the client disconnects."""
+        """Paths with streaming responses, which may stay open until the client disconnects."""
         self._in_progress = [0, 0]
-        """The number of requests in progress: non-POST at index 0, and POST at index 1."""
+        """The number of running handlers: non-POST at index 0, and POST at index 1."""
         self._tasks: set[asyncio.Task[None]] = set()
         self._is_stopping = False
 
     def add(self, method: str, path: str, handler: Handler, *, is_stream: bool = False) -> None:
         """Register a handler. A GET handler also serves HEAD.
 
-        `is_stream` means that the response streams until the client disconnects. A half-closed connection then counts
-        as a disconnect.
+        `is_stream` means that the response may stream until the client disconnects. A half-closed HTTP/1.1 connection
+        then counts as a disconnect.
         """
         self._handlers.setdefault(path, {})[method] = handler
         if is_stream:
             self._streams.add(path)
 
     def is_stream(self, target: str) -> bool:
-        """Return whether the response for `target` streams until the client disconnects."""
+        """Return whether the path of `target` was registered with `is_stream`."""
         return path_of(target) in self._streams
 
     def body_bytes(self, method: str, target: str) -> int:

@@ -36,7 +36,7 @@ class Request:
 
     method: str
     target: str
-    """Path and query, as the client sent them."""
+    """The request target as the client sent it: a path and query, or an absolute URL."""
     headers: Headers
     body: bytes = b""
     peer: tuple[str, int] | None = None

@@ -3,9 +3,10 @@
 A browser lets a page read a cross-origin response only if the response allows the page's origin. Before a request that
 an HTML form could not send, it sends an OPTIONS preflight request (the CORS protocol, fetch.spec.whatwg.org).
 
-Browsers send an `Origin` header with every POST, while other clients don't. In a cross-origin request, `Origin` differs
-from `Host`. With DNS rebinding, however, a site can point its own name at this node, and the two then match. For
-browsers, the host must therefore be an IP address or localhost, which no site can rebind.
+Browsers send an `Origin` header with every POST, while other clients normally don't. In a cross-origin request,
+`Origin` differs from `Host`. With DNS rebinding, however, a site can point its own name at this node, and the two then
+match. Unless `--cors` allows the origin, the host must therefore be an IP address or localhost, which no site can
+rebind.
 """
 
 from collections.abc import Iterable

@@ -109,7 +109,7 @@ def _method_and_target(headers: Headers) -> tuple[str, str]:
 
 
 def _answer(stream: ServerStream, response: Response, *, is_head: bool) -> None:
-    """Send a response's headers and `body`. The stream queues any data that flow control holds back."""
+    """Send a response's headers, and its `body` unless `is_head`. The stream queues data as flow control requires."""
     head = [(b":status", b"%d" % response.status), *response.head()]
     is_short = is_head or not (response.body or response.stream)
     stream.send_headers(encode_headers(head), is_end=is_short)
@@ -139,5 +139,5 @@ async def _drained(stream: ServerStream) -> None:
 def _release_stream(stream: ServerStream, _: "asyncio.Task[None]") -> None:
     stream.on_ended = None
     if not stream.is_local_done and stream.ending is None:
-        # The task was cancelled or the client stopped reading, so the response can't be completed.
+        # The task ended without completing the response, for example after a cancellation or a write timeout.
         stream.abandon()

@@ -64,7 +64,7 @@ class _Keeper(AsyncAnnouncement):
             return revision_of(await self._calls.write(TRANSACTION, request), [])
 
     async def keep(self) -> None:
-        """Keep the key alive until this task is cancelled. Raise the request error if the first put fails."""
+        """Keep the key alive until this task is cancelled or the client closes. Raise if the first put fails."""
         while True:
             try:
                 lease = await grant(self._calls, self._ttl_seconds)

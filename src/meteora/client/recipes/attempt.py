@@ -2,12 +2,12 @@
 
 Rules:
 
-- The attempt count and the backoff are written only if the job's key is unchanged. A count or backoff that is older
-  than the key is therefore obsolete.
-- With `max_attempts`, an attempt is counted before its block runs, because the job may crash the process. The count is
-  rolled back if the block never starts.
-- A backoff is an extra claim whose lease is never renewed. It needs no clock, and workers of release 0.4.0 honor it
-  too.
+- The attempt count and the backoff are written only if no other writer has changed the job's key. A count or backoff
+  that is older than the key is therefore obsolete.
+- With `max_attempts`, an attempt is counted before its `with` block runs, because the job may crash the process. The
+  count is rolled back if the block never starts.
+- A backoff is an extra key in the job's lock queue, with a lease that is never renewed. It needs no clock, and workers
+  of release 0.4.0 honor it too.
 """
 
 import asyncio
@@ -37,7 +37,10 @@ ATTEMPTS_SECONDS: Final = 7 * 24 * 3600
 """TTL of the attempt count in seconds. A client that deletes a job directly leaves the count behind."""
 
 FREE_CANCELLATIONS: Final = 2
-"""Initial attempts that can be cancelled without a backoff. A shutdown cancels once; a timeout cancels each time."""
+"""Number of initial attempts that get no backoff if cancelled.
+
+A worker's shutdown cancels a job only once, but a job that exceeds a timeout is cancelled on every attempt.
+"""
 
 
 class Attempt:
@@ -73,7 +76,10 @@ class Attempt:
         return False
 
     async def take_back(self) -> None:
-        """Roll back the count from `begin`, even if the claim is lost, unless another worker has overwritten it."""
+        """Release the job and undo the attempt count from `begin`, if it wrote one.
+
+        The count is rolled back even if the job's lock is lost, but not if the count or the job has changed since.
+        """
         if not self._is_counted_ahead:
             return
         key, earlier = self._record_key, self._number - 1
@@ -104,9 +110,10 @@ class Attempt:
             await self._delete_count()
 
     async def fail(self, error: BaseException) -> None:
-        """Record a failed attempt, unless its block lost the claim or the process is exiting.
+        """Record a failed attempt, unless the job's lock was lost or the worker is exiting.
 
-        Suppress request errors, so that the application sees the original `error`.
+        If the `with` block never started, roll back the attempt count instead. Suppress request errors, so that the
+        application sees the original `error`.
         """
         is_cancelled = isinstance(error, asyncio.CancelledError)
         if self.progress.has_begun and (not self.job.seconds_left or (is_stop(error) and not is_cancelled)):

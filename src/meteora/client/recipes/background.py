@@ -108,7 +108,7 @@ class _Loop:
             return
         self._thread_id = threading.get_ident()
         await self._stop.wait()
-        # Contexts release their leases and locks, and need the connections for that.
+        # Cancel the tasks before closing the pool: they need its connections to release their leases and locks.
         others = asyncio.all_tasks() - {asyncio.current_task()} - self.calls.pool.tasks
         for task in others:
             task.cancel()
@@ -239,7 +239,7 @@ class Background:
     """The background event loop of one blocking client."""
 
     _is_exiting = staticmethod(sys.is_finalizing)
-    """A class attribute, because at shutdown Python clears module globals before it finalizes open blocks."""
+    """A reference to `sys.is_finalizing` that stays valid after Python clears module globals at shutdown."""
 
     def __init__(self, calls: Calls) -> None:
         loops = self._loops = PerProcess(lambda: _Loop(calls))
@@ -247,7 +247,7 @@ class Background:
         weakref.finalize(self, lambda: loops.get().close())
 
     def close(self) -> None:
-        """Stop the thread, if any. Blocks that are still open are notified that their context has exited."""
+        """Stop the thread, if any. The leases and locks of open `with` blocks are marked as lost."""
         loop = self._loops.get()
         loop.close(loop.calls.timeout_seconds)
 
@@ -261,7 +261,7 @@ class Background:
             task.cancel()
 
     def follow(self, source: Source[F], earlier: F | None) -> F:
-        """Return a mirror or shared state that stays open in this process until the client is closed."""
+        """Return a mirror or shared state that needs no `with` block, and is closed together with the client."""
         calls = self._loops.get().calls
         return self.run(lambda: residents_of(calls.pool).follow(source.key, lambda: source.context(calls, earlier)))
 

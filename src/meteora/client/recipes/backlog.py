@@ -3,7 +3,7 @@
 All idle workers see a new job at the same time, and even a failed claim costs writes. Workers avoid this thundering
 herd without any extra writes:
 
-- The tasks of one client wait in FIFO order, and never pick the same job as their first candidate.
+- A client's tasks on one event loop wait in FIFO order, and pick different jobs as their first candidates.
 - A client whose last claim succeeded tries immediately. Each success therefore causes at most one wasted claim.
 - Any other client waits for a random delay, and skips the job if it sees a claim. Short delays are exponentially rare,
   so typically only one or two clients try before the first claim is visible.
@@ -28,7 +28,10 @@ CANDIDATES: Final = 8
 """Maximum free jobs to try in one transaction, because other clients also compete for the oldest job."""
 
 MAX_IDLE_CLIENTS: Final = 1_000
-"""Number of idle clients that the random delay is tuned for. The base delay is up to ln(1000), or 7, claim times."""
+"""Number of idle clients that the random delay is tuned for.
+
+Before backoff, the delay is at most ln(1000), or about 7, times the latency of a claim.
+"""
 
 MAX_BACKOFF: Final = 4
 """Maximum factor by which failed claims lengthen the random delay."""
@@ -46,7 +49,7 @@ class Backlog:
         self.follower = QueueFollower(calls, prefix, self._candidates)
         self._waiter_lock = asyncio.Lock()
         self._wanted: set[str] = set()
-        """The jobs that tasks are claiming."""
+        """The keys of the jobs that tasks are currently trying to claim as their first candidate."""
         self._has_won = False
         self._claim_seconds = MIN_CLAIM_SECONDS
 
@@ -56,8 +59,8 @@ class Backlog:
     async def oldest(self, waits_until: float, losses: int) -> list[Candidate]:
         """Return the oldest free jobs. If there are none, wait, and raise `TimeoutError` at `waits_until`.
 
-        `losses` counts the consecutive claims in which the task got none of its candidates. After a loss, the task
-        waits for a longer random delay, even if jobs are free.
+        `losses` counts the task's consecutive failed claims. After a failed claim, the task may wait for a longer
+        random delay, even if jobs are free.
         """
         while True:
             free, seconds = self._candidates(self.follower.state), waits_until - self._calls.clock()

@@ -11,7 +11,7 @@ from meteora.client.recipes.lock import AsyncLock
 
 
 def warn_while_open(value: object, is_open: Callable[[], bool]) -> None:
-    """Warn periodically while a thread's block outlives its context, if `value` is a lease, lock or job."""
+    """Log periodic warnings if a thread stays in its `with` block after losing the lease, lock or job `value`."""
     lease = value.lease if isinstance(value, AsyncLock) else value
     if isinstance(lease, HeldLease) and is_open():
         lease.warn_while(is_open)

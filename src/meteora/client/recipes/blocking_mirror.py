@@ -141,7 +141,7 @@ class Mirror(_LazyHandle[AsyncMirror], LiveMapping, Generic[Parsed_co]):
             yield seen
 
     def until(self, condition: Callable[[State], object], wait_seconds: float | None = None) -> State:
-        """Return the first state for which `condition` is true. Raises `TimeoutError` after `wait_seconds`."""
+        """Wait for a state that satisfies `condition`, and return it. Raises `TimeoutError` after `wait_seconds`."""
         end_seconds = None if wait_seconds is None else monotonic() + checked_number("wait_seconds", wait_seconds)
         state = self.now
         finish_parsing(self._here())
@@ -154,7 +154,7 @@ class Mirror(_LazyHandle[AsyncMirror], LiveMapping, Generic[Parsed_co]):
 
 
 _running_for: ContextVar[Background | None] = ContextVar("running_for", default=None)
-"""The client's background loop while a function passed to `run` executes, and None otherwise."""
+"""The client's `Background` inside a function passed to `Shared.run`, and None otherwise."""
 
 
 class Shared(_LazyHandle[AsyncShared], SharedMapping, Generic[Parsed_co]):
@@ -185,7 +185,7 @@ class Shared(_LazyHandle[AsyncShared], SharedMapping, Generic[Parsed_co]):
             raise RuntimeError("a function passed to `shared.run` can't wait for its own client: use only its `state`")
         shared, call = self._here(), SharedCall(function, args, kwargs)
         call.context.run(_running_for.set, self._background)
-        # If the client is closed, only the call knows whether its writes were sent.
+        # If the client was closed, `call.outcome()` raises the right error, depending on whether the writes were sent.
         with suppress(NotApplied):
             self._background.run(lambda: shared._submit(call))  # noqa: SLF001  it is the same state
         finish_parsing(shared)

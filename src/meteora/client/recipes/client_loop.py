@@ -21,7 +21,7 @@ from meteora.clocks import monotonic
 from meteora.observability.logs import get_logger
 
 MAX_IDLE_WORKERS: Final = 2
-"""Maximum idle worker threads. In addition, each mirror or shared state uses up to two workers, and logging one."""
+"""Maximum idle worker threads to keep. Each mirror or shared state can keep two workers busy, and logging one."""
 
 MAX_WAITING_LOGS: Final = 100
 """Maximum log events queued behind a blocked log handler. The oldest are dropped."""

@@ -1,4 +1,4 @@
-"""Context managers as decorators. The whole function body runs inside the context, or the decorator raises."""
+"""Context managers as decorators, with checks that the whole function body runs inside the context."""
 
 import inspect
 import warnings

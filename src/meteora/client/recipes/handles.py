@@ -20,7 +20,7 @@ class Source(NamedTuple, Generic[T]):
     key: Hashable
     """The cache key. Sources with equal keys share one watch, unless they are opened by `with`."""
     context: Callable[[AsyncCalls, T | None], AbstractAsyncContextManager[T]]
-    """The context manager factory. Its second argument is the previous instance, the fallback in an outage."""
+    """The context manager factory. Its second argument is the previous instance or None, as a fallback in an outage."""
 
 
 class AsyncHandle(Hint, Generic[F]):

@@ -1,14 +1,14 @@
-"""The open acquisitions ("holds") of one lock handle, and the choice of which one a call releases. No I/O.
+"""The active acquisitions (`Hold`) of one lock handle, and the choice of which one a call releases.
 
-A `with` statement and an acquired lock each know their hold. The handle's `release` and a manual `__exit__` call must
-choose one. Rules:
+A `with` statement and the result of `acquire` each refer to their own acquisition. The handle's `release` and a manual
+`__exit__` call must choose one. Rules:
 
-- A call prefers the hold of its own wrapper, generator, thread or task, even if that lock is lost. Otherwise it could
-  release the next holder's lock.
-- `release` never releases another caller's `with` statement.
-- Cleanup after a failed `acquire` or `__enter__` never releases another caller's hold.
+- A call prefers an acquisition by the same wrapping context manager, generator, thread or task, even if that lock is
+  lost. Otherwise it could release the next holder's lock.
+- `release` never releases a lock that another caller acquired in a `with` statement.
+- A call that is recognized as cleanup after a failed `acquire` or `__enter__` never releases another caller's lock.
 
-Threads and signal handlers share this state without a lock, because each change is a single `dict` operation.
+Threads and signal handlers share this state without a mutex, because each change is a single `dict` operation.
 """
 
 import inspect
@@ -29,7 +29,7 @@ from meteora.client.recipes.client_loop import log_warning
 from meteora.client.recipes.lock_kinds import LockKind, describe
 
 MAX_LOST: Final = 1000
-"""Maximum lost locks from `acquire` that a handle remembers for `release`, which may never be called."""
+"""Number of lost locks from `acquire` that a handle remembers for `release`, which may never be called."""
 
 B = TypeVar("B")
 
@@ -45,34 +45,37 @@ class AcquireMethod(Enum):
 
 @dataclass(eq=False)
 class Hold:
-    """One acquisition."""
+    """One acquisition of a lock."""
 
     way: AcquireMethod
     caller: object
-    """The thread or task that requested the lock."""
+    """An identifier of the thread or task that requested the lock."""
     generator: object
-    """The generator that requested the lock, or None. A framework may resume it in any thread or task."""
+    """An identifier of the generator that requested the lock, or None. It may be resumed in any thread or task."""
     wrapper: int | None
     """The `id` of the application's context manager whose `__enter__` requested the lock, or None."""
     holds: "weakref.ref[Holds[Any]]"
     home: OwnerProcess = field(default_factory=OwnerProcess)
     lock: Any = None
-    """The `Lock` or `AsyncLock` while the hold is open, and None otherwise."""
+    """The `Lock` or `AsyncLock` from acquisition until release, and None otherwise."""
     is_released: bool = False
-    """Whether the hold was already released, for example by `release` or by another statement's `__exit__`."""
+    """Whether `_end_first` has started to release this acquisition, for example in a call to `release`."""
 
     @property
     def is_held(self) -> bool:
-        """Whether the hold is open, and its lock is not lost."""
+        """Whether the lock has been acquired, and is neither released nor lost."""
         lock = self.lock
         return lock is not None and lock.seconds_left > 0
 
 
 _begun: Final[ContextVar[tuple[weakref.ref[Hold], ...]]] = ContextVar("meteora_holds", default=())
-"""This context's holds, oldest first. A web server thread may serve other requests while a block is open."""
+"""The lock acquisitions of the current context, oldest first.
+
+This is not thread-local, because a web server thread may serve other requests while one request holds a lock.
+"""
 
 _failed: Final[ContextVar[tuple[object, CodeType, int] | None]] = ContextVar("meteora_failed", default=None)
-"""The handle token, code object and line number of this context's last `acquire`, if it failed."""
+"""The handle token, code object and line number of this context's last failed `acquire` or `__enter__`, or None."""
 
 
 def _of_context() -> list[Hold]:
@@ -101,10 +104,10 @@ def _wrapper(frame: FrameType) -> int | None:
 
 
 class Holds(Generic[B]):
-    """The open holds of one handle, each with the context manager that holds its lock."""
+    """The active acquisitions of one lock handle, each with the context manager that holds its lock."""
 
     is_exiting = staticmethod(sys.is_finalizing)
-    """A class attribute, because Python clears module globals at shutdown."""
+    """A reference to `sys.is_finalizing` that stays valid after Python clears module globals at shutdown."""
 
     def __init__(
         self, client: object, name: str, value: bytes | str, kind: LockKind, wait_seconds: float | None
@@ -130,7 +133,7 @@ class Holds(Generic[B]):
             log_warning("releasing lock of garbage-collected handle", lock=self._name, remedy="use `with` or `acquire`")
 
     def begin(self, way: AcquireMethod, caller: object, frame: FrameType) -> Hold:
-        """Return a new hold. Raise `LockBusy` if the caller could deadlock on a lock that it already holds.
+        """Start an acquisition. Raise `LockBusy` if the caller could deadlock on a lock that it already holds.
 
         This includes a second read lock, which could queue behind a writer.
         """
@@ -151,7 +154,7 @@ class Holds(Generic[B]):
         return Hold(way, caller, _generators(frame)[0], _wrapper(frame), weakref.ref(self))
 
     def add(self, hold: Hold, block: B, lock: object) -> None:
-        """Record that a hold has acquired its lock."""
+        """Record a successful acquisition."""
         if len(self._open) > MAX_LOST:
             lost = [each for each in self._open.copy() if each.way is AcquireMethod.ACQUIRE and not each.is_held]
             for each in lost[:-MAX_LOST]:
@@ -161,7 +164,7 @@ class Holds(Generic[B]):
         _begun.set(tuple(map(weakref.ref, [*_of_context(), hold])))
 
     def pop(self, hold: Hold) -> B | None:
-        """Remove a hold and return its context manager for the caller to exit, or None if it was already removed."""
+        """Remove an acquisition. Return its context manager for the caller to exit, or None if it is not active."""
         hold.lock = None
         return self._open.pop(hold, None)
 
@@ -171,7 +174,7 @@ class Holds(Generic[B]):
         _failed.set((self._token, frame.f_code, frame.f_lineno))
 
     def to_release(self, caller: object, frame: FrameType) -> list[Hold]:
-        """Return the holds that a `release` call from `frame` may release, best match first."""
+        """Return the acquisitions that a `release` call from `frame` may release, best match first."""
         if self._follows_failure(frame):
             return self._choose(caller, frame, AcquireMethod.ACQUIRE, ())
         if chosen := self._choose(caller, frame, AcquireMethod.ACQUIRE, (AcquireMethod.ACQUIRE,)):
@@ -189,7 +192,11 @@ class Holds(Generic[B]):
         return opened
 
     def to_exit(self, caller: object, frame: FrameType, entered: Hold | None) -> list[Hold]:
-        """Return the holds that an `__exit__` without its own open hold may release, best match first."""
+        """Return the acquisitions that an `__exit__` call may release, best match first.
+
+        `entered` is None for a manual call. Otherwise it is the `with` statement's acquisition, which was released
+        early.
+        """
         if entered is None:
             foreign = () if self._follows_failure(frame) else (AcquireMethod.ENTER, AcquireMethod.ACQUIRE)
             return self._choose(caller, frame, AcquireMethod.ENTER, foreign)
@@ -199,7 +206,7 @@ class Holds(Generic[B]):
         ]
 
     def not_acquired(self) -> RuntimeError:
-        """Return the error for a call that finds no hold to release."""
+        """Return the error for a call that finds no lock to release."""
         return RuntimeError(
             f"lock {self._name} can't be released: the caller has not acquired it, or it was released already"
         )
@@ -207,13 +214,13 @@ class Holds(Generic[B]):
     def _choose(
         self, caller: object, frame: FrameType, fitting: AcquireMethod, foreign: tuple[AcquireMethod, ...]
     ) -> list[Hold]:
-        """Return the caller's holds, plus other holds whose `way` is in `foreign`, best match first."""
+        """Return the caller's acquisitions, plus any others made by a method in `foreign`, best match first."""
         opened, running, wrapper = self._open.copy(), _generators(frame), _wrapper(frame)
         known = dict.fromkeys(each for each in reversed(_of_context()) if each in opened)
         own = {
             each
             for each in known
-            # While a block's generator is suspended, its thread runs other callers.
+            # A `with` block in a suspended generator is not the caller's, even if it began in the same thread.
             if each.caller == caller and (each.way is AcquireMethod.ACQUIRE or each.generator in running)
         }
         resumed = {each for each in opened if each.generator is not None and each.generator == running[0]}
@@ -230,7 +237,7 @@ class Holds(Generic[B]):
                 hold.caller != caller,
             )
 
-        # Break ties by the newest hold in this context, or else the oldest hold.
+        # Break ties by the newest acquisition in this context, or else the oldest one.
         return sorted((each for each in {**known, **opened} if each in allowed), key=distance)
 
     def _pop_failure(self) -> tuple[CodeType, int] | None:

@@ -2,13 +2,13 @@
 
 | name under the prefix | meaning |
 |---|---|
-| `.meteora-turn/LEASE` | an entry in the turn queue of shared state |
-| `.claims/JOB/LEASE` | a claim on a job, or the backoff after a failure |
+| `.meteora-turn/LEASE` | an entry in the queue of contending writers of shared state |
+| `.claims/JOB/LEASE` | a worker's lock on a job, or the backoff after a failure |
 | `.claims/#attempts/JOB` | a job's attempt count |
 | `.claims/#failed/JOB@REVISION` | a job in the dead-letter queue |
 
 They are under the prefix so that one watch and one permission cover them. Workers of release 0.4.0 skip all keys in
-`.claims/`. Claim keys escape `#` in the job name.
+`.claims/`. Lock keys escape `#` in the job name.
 """
 
 import re
@@ -24,9 +24,9 @@ _RECORDS: Final = f"{CLAIMS_FOLDER}#"
 ATTEMPTS_FOLDER: Final = f"{_RECORDS}attempts/"
 FAILED_FOLDER: Final = f"{_RECORDS}failed/"
 FIRST_CLAIM: Final = "%"
-"""The lower bound of escaped job names, which sort after the `#` records."""
+"""The lowest first character of a percent-encoded job name. It sorts after `#attempts/` and `#failed/`."""
 PAUSED: Final = b"paused after a failure"
-"""The value of a backoff claim. A worker's claim has an empty value."""
+"""The value of the lock key that delays a failed job's retry. A worker's lock key has an empty value."""
 
 
 def record_key(prefix: bytes, lock_name: str) -> bytes:
@@ -35,7 +35,7 @@ def record_key(prefix: bytes, lock_name: str) -> bytes:
 
 
 def is_turn(name: str) -> bool:
-    """Return whether a key is in the turn queue of this prefix or of a nested prefix."""
+    """Return whether a key is in the writer queue of a shared state, at this prefix or a nested one."""
     return TURNS_FOLDER in name
 
 

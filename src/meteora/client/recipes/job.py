@@ -4,8 +4,8 @@ Rules:
 
 - A job is one revision of its key. A write through the job that changes the key is conditional on that revision, and
   the job then tracks the new revision. A put by any other writer creates a new job.
-- The job puts its attempt count in the same transaction as its key. Equal revisions on the two keys therefore identify
-  the job's own put, even if the response was lost.
+- A transaction through the job that puts its key also puts the attempt count, if `MAX_WRITES` allows. Equal revisions
+  on the two keys therefore identify the job's own put, even if the response was lost.
 """
 
 import asyncio
@@ -29,7 +29,10 @@ MAX_WRITES: Final = 128
 """A node's default limit on writes per transaction."""
 
 RESULT_BYTES: Final = 1024
-"""Bytes by which a write may exceed its job's size and still use a full store's reserve, which all queues share."""
+"""Bytes by which a write may exceed its job's size and still use the space reserved for draining a full store.
+
+All queues share that space.
+"""
 
 
 def is_stop(error: BaseException) -> bool:
@@ -47,7 +50,7 @@ class Progress:
         self.revision = item.revision
         """The revision of the key; 0 once the job has deleted it."""
         self.record: Put
-        """The put that stores the attempt count. It uses the job's lease until an attempt is counted."""
+        """The put that stores the attempt count. It uses the job's lease unless a count was stored before."""
         self.has_begun = False
         """Whether the application has received the job."""
 
@@ -61,7 +64,10 @@ class Progress:
         return next((write for write in checked_writes(writes) if as_bytes(write.key) == as_bytes(self._key)), None)
 
     def with_record(self, writes: Sequence[Write]) -> Sequence[Write]:
-        """Append the attempt count, if it fits, when `writes` put the job's key. An older count would be ignored."""
+        """Return `writes`, plus a put of the attempt count if they put the job's key and are below `MAX_WRITES`.
+
+        The count must be rewritten, because a count that is older than the job's key is ignored.
+        """
         return (
             [*writes, self.record] if isinstance(self.change_in(writes), Put) and len(writes) < MAX_WRITES else writes
         )
@@ -80,7 +86,7 @@ class Progress:
 
     def error_of(self, conflict: Conflict, when: Sequence[Condition]) -> Conflict | LockLost:
         """Return the error to raise for a conflict: `LockLost` if the caller's conditions hold, else `Conflict`."""
-        # The conflict omits the claim's key, because the claim is still held.
+        # The conflict omits the job's lock key, because the lock is still held.
         asked = [(key, each) for each in when if (key := key_text(as_bytes(each.key))) in conflict.found]
         if not all(_holds(each, conflict.found[key]) for key, each in asked):
             return Conflict({key: conflict.found[key] for key, _ in asked})

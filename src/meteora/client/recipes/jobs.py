@@ -1,4 +1,4 @@
-"""A job queue. Each entry under a prefix is a job, which one client at a time processes.
+"""A job queue. Jobs are entries under a prefix, and one client at a time processes each job.
 
 A client claims a job by acquiring the lock `PREFIX.claims/JOB`. `internal_keys` lists a queue's other keys, `backlog`
 finds free jobs, and `attempt` records the outcome of each attempt.

@@ -1,12 +1,14 @@
-"""Leases for asyncio. The client renews a lease while its block runs, and cancels the block if the lease is lost.
+"""Leases for asyncio. The client renews a lease during its `async with` block, and cancels the block on a loss.
 
 Rules:
 
 - The holder measures the TTL on its own clock, from the time it *sent* the last acknowledged renewal. It therefore
-  stops before the lease expires, even if the cluster is unreachable. The next renewal is scheduled from the same time.
+  considers the lease lost before it expires, even if the cluster is unreachable. The next renewal is scheduled from the
+  same time.
 - A lost lease stays lost, even if a late response arrives.
 - Libraries can swallow a cancellation. While a block outlives its lease, the client keeps logging and cancelling it.
-- The lease is renewed until the block's cleanup finishes, and then revoked, even if the task is cancelled again.
+- Unless it is lost, the lease is renewed until the block's cleanup finishes. It is then revoked, even if the task is
+  cancelled again.
 - A lease is lost when its client closes or its event loop shuts down. The client logs an unexpected loss that cancels
   no application task.
 """
@@ -37,10 +39,10 @@ from meteora.http2 import Header
 from meteora.pb.etcd import rpc_pb2
 
 MARGIN: Final = 0.1
-"""Fraction of the TTL that remains when the block is cancelled, to allow for cleanup and clock drift."""
+"""Fraction of the TTL that remains when an unrenewed lease counts as lost, to allow for cleanup and clock drift."""
 
 RENEWALS: Final = 3
-"""Renewals per time to live, if all succeed."""
+"""Approximate number of renewals per TTL, if all succeed."""
 
 REPEAT_SECONDS: Final = 5.0
 """Seconds between repeated cancellations and warnings for a block that outlives its lease."""
@@ -52,7 +54,7 @@ GRANTS: Final = 5
 """Maximum grant attempts. A grant is retried if its response arrives too late for the lease to be usable."""
 
 RELEASE_SECONDS: Final = 1.0
-"""Seconds that an exiting block waits for its lease to be revoked. Also the timeout for each phase of `close`."""
+"""Maximum seconds to wait for cleanup when a `with` block exits, and for lease holders in each phase of `close`."""
 
 CLOSING_SECONDS: Final = 0.005
 """Polling interval in seconds while a closing client waits for its blocks, which may run on other event loops."""
@@ -82,7 +84,7 @@ class AsyncLease(ABC):
 
 
 _enclosing_leases: Final[ContextVar[tuple["HeldLease", ...]]] = ContextVar("meteora_leases", default=())
-"""The leases whose blocks enclose the current task. Losing any of them cancels the task's writes."""
+"""The leases entered in the current context, some of which may have ended. Losing one can cancel a write."""
 
 _held: Final[WeakValueDictionary[int, "HeldLease"]] = WeakValueDictionary()
 """All clients' leases, keyed by `id()`, from block entry until revocation."""
@@ -106,7 +108,7 @@ class HeldLease(AsyncLease):
         self.lease_id = lease_id
         self.ttl_seconds = ttl_seconds
         self.lock_name = ""
-        """The name of the lock attached to the lease, or empty if there is none."""
+        """The name of the lock acquired with this lease, or empty if none has been acquired."""
         self.is_queued = False
         """Whether the lease belongs to a lock or job that is still being acquired."""
         self.unknown: OutcomeUnknown | None = None
@@ -114,7 +116,7 @@ class HeldLease(AsyncLease):
         self.acquired_by: object = None
         """The async handle whose `acquire` took the lock, or None. If set, an internal task runs the block."""
         self.is_acquired_by_thread = False
-        """Whether the blocking client's `acquire` took the lock. If so, there is no block exit to report a loss."""
+        """Whether the blocking client's `acquire` took the lock, in which case a loss is logged."""
         self.calls = calls
         self._home = OwnerProcess()
         self._ends_at = 0.0
@@ -126,13 +128,13 @@ class HeldLease(AsyncLease):
         self._cancelled_at = 0.0
         """Event loop time of the latest cancellation."""
         self._task: asyncio.Task[object]
-        """The task that entered the block. A different task may exit it."""
+        """The task that entered the lease's `async with` block. A different task may exit it."""
         self._is_revoke_done = False
         self._is_reported = False
         self._has_closed = False
-        """Whether the block's own task closed the client."""
+        """Whether the task that holds the lease is the one that closed the client."""
         self._no_cancel_until = -inf
-        """Earliest event loop time at which a loss may cancel the block."""
+        """Earliest event loop time at which losing the lease may cancel the task that holds it."""
         self._next_cancellation: asyncio.Handle | None = None
         self._alarms: Alarms
         self._extend(sent_at, ttl_seconds)
@@ -165,7 +167,7 @@ class HeldLease(AsyncLease):
         self._reschedule()
 
     def _reschedule(self) -> None:
-        """Schedule the block's next cancellation."""
+        """Schedule the next cancellation of the holder's task: at the lease's deadline, and then periodically."""
         if self._next_cancellation is not None:
             self._next_cancellation.cancel()
         if not self._is_open or self._no_cancel_until == inf:
@@ -277,7 +279,7 @@ class HeldLease(AsyncLease):
 
     @property
     def _is_unattended(self) -> bool:
-        """Whether the block is open but a loss would not cancel any application task."""
+        """Whether the lease is in use, but its holder's task has finished or is the internal task of an `acquire`."""
         return self._is_open and (self.acquired_by is not None or self._task.done())
 
     def _report(self) -> None:
@@ -289,7 +291,7 @@ class HeldLease(AsyncLease):
 
     @property
     def is_elsewhere(self) -> bool:
-        """Whether the caller is on a different event loop from the block."""
+        """Whether the caller runs on a different event loop from the task that holds the lease."""
         return asyncio._get_running_loop() not in {None, self._task.get_loop()}  # noqa: SLF001  it is exported
 
     async def exit_from_other_loop(self, failure: BaseException | None) -> None:
@@ -312,7 +314,7 @@ class HeldLease(AsyncLease):
 
     @property
     def is_running(self) -> bool:
-        """Whether the block belongs to a live task other than the caller, on a running loop in this process."""
+        """Whether the lease's holder is a live task other than the caller, on a running loop in this process."""
         task = self._task
         is_other = self._home.is_here and task is not asyncio.current_task()
         return is_other and not task.done() and task.get_loop().is_running()
@@ -329,7 +331,7 @@ class HeldLease(AsyncLease):
             self.calls.pool.finish(self._revoke_lease())
 
     def end_close(self) -> None:
-        """Cancel a block that has closed its own client, unless it ends soon."""
+        """If the lease's holder closed the client, cancel its `async with` block after `RELEASE_SECONDS`."""
         if self._has_closed:
             self._no_cancel_until = asyncio.get_running_loop().time() + RELEASE_SECONDS
             self._reschedule()
@@ -405,7 +407,7 @@ class HeldLease(AsyncLease):
 
 
 async def close_with_leases(calls: AsyncCalls) -> None:
-    """Close a client. Stop its lease blocks first, because they need its connections to revoke their leases."""
+    """Close a client. Stop its lease holders first, because they need its connections to revoke their leases."""
     leases: list[HeldLease] = []
     _closing.append(calls)
     try:
@@ -434,7 +436,7 @@ async def close_with_leases(calls: AsyncCalls) -> None:
 
 
 async def _end_blocks(calls: AsyncCalls, leases: list[HeldLease], waits_for: list[HeldLease]) -> None:
-    """Start closing `leases`, then wait up to `RELEASE_SECONDS` for the running blocks in `waits_for` to exit."""
+    """Mark `leases` as lost, then wait up to `RELEASE_SECONDS` for running holders to revoke those in `waits_for`."""
     for lease in leases:
         lease.begin_close()
     running = [lease for lease in waits_for if lease.is_running]
@@ -458,7 +460,10 @@ async def grant(calls: AsyncCalls, ttl_seconds: float) -> HeldLease:
 
 
 def ungranted(calls: AsyncCalls, ttl_seconds: float) -> HeldLease | None:
-    """Return a lease for the next write to grant via `grant_metadata`, or None if no known leader supports that."""
+    """Return a lease for the next write to grant via `grant_metadata`.
+
+    Return None if the client is closing, or knows no leader that supports such a grant.
+    """
     checked_seconds("ttl_seconds", ttl_seconds)
     routes = calls.routes
     if not routes.min_lease_seconds or routes.answering_leader is None or calls in _closing:

@@ -148,7 +148,8 @@ class _Acquisition:
     async def recover(self, error: RequestError) -> None:
         """Prepare to retry with a new lease after `lock` failed.
 
-        Raise if the wait has timed out or no node has ever responded, unless a separate grant is worth trying.
+        Raise if the wait has timed out, the client is closed, or no request has succeeded. As an exception, a failed
+        write that included the lease grant may be retried with a separate grant.
         """
         seconds = self._calls.clock() - self._began_at
         if self._lacks_grant and (isinstance(error, LeaseLost) or seconds < self._calls.timeout_seconds / 2):
@@ -224,8 +225,8 @@ class _Acquisition:
         found = await self._put_if_none_after(0, lease)
         if isinstance(found, AsyncLock):
             return found
-        # The semaphore has holders but also a free slot. etcd can't compare a key count, so each new holder forces the
-        # competing clients to retry.
+        # The lock is available despite other keys, as in a semaphore with a free slot. etcd can't compare a key count,
+        # so each new holder forces the competing clients to retry.
         deadline = self._calls.clock() + self._calls.timeout_seconds
         async with self._calls.pool.turn(as_bytes(f"{self._name}/"), TURN_SECONDS):
             while not isinstance(found := await self._put_if_none_after(found, lease), AsyncLock):
@@ -287,7 +288,7 @@ class _Acquisition:
         return [entry.key for entry in entries] if len(entries) == self._kind.limit else []
 
     async def _until_deleted(self, keys: list[str], revision: int) -> None:
-        """Wait until any of `keys` is deleted after `revision`, the deadline passes, or the history is gone."""
+        """Wait until any of `keys` is deleted after `revision`, the deadline passes, or `HistoryGone` occurs."""
         left_seconds = self._waits_until - self._calls.clock()
         key, prefix = (keys[0], None) if len(keys) == 1 else (None, f"{self._name}/")
         with suppress(HistoryGone, TimeoutError):

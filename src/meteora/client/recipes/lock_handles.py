@@ -1,6 +1,6 @@
 """The handles that `lock` returns. They work as context managers, as decorators, or with `acquire` and `release`.
 
-Rule: a signal handler can raise between any two calls in a thread. A hold that is orphaned this way is released.
+Rule: a signal handler can raise between any two calls in a thread. A lock that is orphaned this way is released.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ _NO_EXCEPTION: Final = (None, None, None)
 """The `__exit__` arguments for a block that exits normally."""
 
 _acquired: Final[dict[Hold, "LockHandle"]] = {}
-"""Strong references to holds from `acquire`, so that dropping the handle does not release the lock."""
+"""Strong references to handles locked by `acquire`, so that garbage collection does not release their locks."""
 
 
 class LockHandle(Hint):
@@ -61,8 +61,8 @@ class LockHandle(Hint):
     def release(self) -> None:
         """Release the caller's most recently acquired lock, or else the oldest one. Any thread can call this.
 
-        Raises `LockLost` if the lock was lost. Raises `RuntimeError` if there is no lock to release, or if the caller's
-        `acquire` failed.
+        Raises `LockLost` if the lock was lost, and `RuntimeError` if there is no lock to release. If the handle detects
+        that the caller's `acquire` failed, it does not release another caller's lock.
         """
         self._end_first(self._holds.to_release(threading.get_ident(), calling_frame()), _NO_EXCEPTION)
 
@@ -112,7 +112,7 @@ class LockHandle(Hint):
         __exit__ = Exit(_exit)
 
     def _end_first(self, holds: list[Hold], ending: tuple[Any, ...]) -> None:
-        """Release the first of `holds` that is still open. Raise `RuntimeError` if there is none."""
+        """Release the first acquisition in `holds` that is still active. Raise `RuntimeError` if there is none."""
         for hold in holds:
             hold.is_released = True
             if self._end(hold, ending):
@@ -120,7 +120,10 @@ class LockHandle(Hint):
         raise self._holds.not_acquired()
 
     def _end(self, hold: Hold, ending: tuple[Any, ...] | None) -> bool:
-        """Release a hold and return whether it was open. If `ending` is None, a lost lock does not raise."""
+        """Release an acquisition and return whether it was active. If `ending` is None, a lost lock does not raise.
+
+        During interpreter shutdown, do nothing and return True.
+        """
         if self._holds.is_exiting():
             return True
         block = self._holds.pop(hold)
@@ -173,8 +176,8 @@ class AsyncLockHandle(Hint):
     async def release(self) -> None:
         """Release the caller's most recently acquired lock, or else the oldest one. Any task can call this.
 
-        Raises `LockLost` if the lock was lost. Raises `RuntimeError` if there is no lock to release, or if the caller's
-        `acquire` failed.
+        Raises `LockLost` if the lock was lost, and `RuntimeError` if there is no lock to release. If the handle detects
+        that the caller's `acquire` failed, it does not release another caller's lock.
         """
         await self._end_first(self._holds.to_release(_this_task(), calling_frame()), _NO_EXCEPTION)
 
@@ -219,7 +222,7 @@ class AsyncLockHandle(Hint):
         __aexit__ = Exit(_exit)
 
     async def _end_first(self, holds: list[Hold], ending: tuple[Any, ...]) -> None:
-        """Release the first of `holds` that is still open. Raise `RuntimeError` if there is none."""
+        """Release the first acquisition in `holds` that is still active. Raise `RuntimeError` if there is none."""
         for hold in holds:
             hold.is_released = True
             if entered := self._holds.pop(hold):

@@ -1,4 +1,4 @@
-"""The names of the locks that a client holds or waits for.
+"""The names of the locks that a client holds or waits for on one event loop.
 
 Rule: the keys under a lock's name form its queue, so names must not be nested, like `a` and `a/b`.
 """

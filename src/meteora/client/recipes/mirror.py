@@ -106,10 +106,10 @@ class AsyncMirror(LiveMapping, Generic[Parsed_co]):
         self._error: RequestError | None = None
         """The error that stopped the mirror, or None."""
         self._changed = asyncio.Event()
-        """Set, and replaced, with each new state or revision."""
+        """An event that is set and replaced when the mirror advances or stops."""
         self._revision = 0
         self._listed_at = -inf
-        """Start time of the last completed listing, on the lease clock."""
+        """Start time of the last completed read of all entries, on the lease clock."""
         self._complete_until = 0.0
         """The lease clock time up to which the state includes all acknowledged changes."""
 
@@ -206,7 +206,7 @@ class AsyncMirror(LiveMapping, Generic[Parsed_co]):
             yield seen
 
     async def until(self, condition: Callable[[State], object], wait_seconds: float | None = None) -> State:
-        """Return the first state for which `condition` is true. Raises `TimeoutError` after `wait_seconds`."""
+        """Wait for a state that satisfies `condition`, and return it. Raises `TimeoutError` after `wait_seconds`."""
         state = self.now
         async with asyncio.timeout(checked_wait(wait_seconds)):
             while not is_met(condition(state)):
@@ -243,15 +243,18 @@ class Follower(AsyncMirror):
         self._monitor = Monitor(calls, key_text(self._prefix), self._parser, self._obstacle, self._catch_up)
         self._changes = ChangeStream(calls, self._prefix.first_key, self._prefix.end, 0)
         self._skipped: set[str] = set()
-        """The names of other recipes' internal keys, which the state omits."""
+        """The names of the internal keys that the state omits."""
         self._confirming: asyncio.Task[None] | None = None
         self._needs_listing = True
         self.cluster_id = 0
-        """The id of the cluster that the state came from, or 0 for an inherited state."""
+        """The id of the cluster that the entries were read from, or 0 until this mirror has read them."""
 
     @asynccontextmanager
     async def following(self, earlier: AsyncMirror | None) -> AsyncIterator[None]:
-        """Load the entries and keep them in sync during the block. In an outage, start from `earlier`'s state."""
+        """Load the entries and keep them in sync during the block.
+
+        In an outage, start from the state of `earlier`, unless it is None or has failed.
+        """
         if earlier is not None:
             self._parser.inherit(earlier._parser)  # noqa: SLF001  the same class
         if earlier is None or earlier._error is not None:  # noqa: SLF001  the same class

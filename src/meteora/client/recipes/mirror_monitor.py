@@ -26,10 +26,10 @@ OUTAGE_CHECKS: Final = round(OUTAGE_SECONDS / CHECK_SECONDS)
 """Consecutive checks without a working watch that count as an outage."""
 
 PROBE_SECONDS: Final = 1.0
-"""Seconds that a reader waits for the cluster during a known outage."""
+"""Seconds that a mirror waits for the cluster during a known outage before it serves stale data."""
 
 KNOWN_SECONDS: Final = 30.0
-"""Seconds to remember an outage. Afterwards a reader waits for the full timeout again, which a slow link may need."""
+"""Seconds to remember an outage. Afterwards a mirror waits for the full timeout again, which a slow link may need."""
 
 STALLED_SECONDS: Final = 5.0
 """Seconds that the event loop may stall, or `parse` may run, before reading the settings logs a warning."""
@@ -76,7 +76,7 @@ class Monitor:
         self._failed_checks = 0
         self._stalls = 0
         self._handled_stalls = 0
-        """The number of event loop stalls for which the mirror has already tried to catch up."""
+        """The value of `_stalls` at the start of the last finished attempt to catch up."""
         self._catching_up: asyncio.Task[None] | None = None
         self._logged: set[str] = set()
 
@@ -108,7 +108,7 @@ class Monitor:
 
     @property
     def is_outage_known(self) -> bool:
-        """Whether the client recently failed to reach its cluster."""
+        """Whether a mirror of this client detected an outage within `KNOWN_SECONDS`, and the outage has not ended."""
         return self._calls.lease_clock() - self._outage.seen_at < KNOWN_SECONDS
 
     def note_outage(self, cause: object) -> None:
@@ -166,7 +166,7 @@ class Monitor:
             self._handled_stalls = rests
 
     def refresh_from_outside(self, endpoint: str) -> None:
-        """Refresh the mirror if it uses `endpoint`: now if another thread runs its loop, else at its next `await`."""
+        """Refresh the mirror if it uses `endpoint`: now if another thread runs its loop, else on the next `refresh`."""
         if endpoint not in self._calls.target.endpoints:
             return
         self._stalls += 1
@@ -185,6 +185,6 @@ _monitors: Final[PerProcess[WeakSet[Monitor]]] = PerProcess(WeakSet)
 
 
 def refresh_mirrors(endpoint: str) -> None:
-    """Make this process's mirrors and shared states that use `endpoint` catch up with all acknowledged writes."""
+    """Request that this process's mirrors and shared states that use `endpoint` catch up with acknowledged writes."""
     for monitor in list(_monitors.get()):
         monitor.refresh_from_outside(endpoint)

@@ -26,7 +26,7 @@ class MirrorState(Mapping[str, Entry]):
         """All entries in order, cached on first iteration."""
 
     def changed(self, changes: Iterable[tuple[str, Entry | None]]) -> "MirrorState":
-        """Return a copy with `changes` applied, or `self` if nothing changes. An entry of None deletes its key."""
+        """Return a copy with `changes` applied, or `self` if no key is put or removed. A None entry deletes its key."""
         tables, length, insertions = self._tables.copy(), self._length, self._insertions
         for key, entry in changes:
             first, second = _slots(key)

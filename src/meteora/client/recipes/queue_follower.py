@@ -1,9 +1,9 @@
 """Synchronization of a client's local copy of a job queue.
 
-A client lists a short queue on every `take`. It lists a longer queue once, and then reads the changes from a watch.
+A client lists a short queue on every `take`. For a longer queue, it normally updates its last listing from a watch.
 
-Rule: no background task runs between takes. Of the tasks that are searching for a job, one at a time updates the shared
-copy.
+Rule: no background task runs between `take` calls. The tasks that are searching for a job update the shared copy one at
+a time.
 """
 
 import asyncio
@@ -21,16 +21,16 @@ from meteora.client.recipes.watch import ChangeStream, read_revision
 from meteora.errors import RequestError
 
 SHORT_KEYS: Final = 64
-"""Maximum number of jobs and claims for which a listing is as cheap as a watch."""
+"""Maximum number of job and lock keys for which listing the queue is as cheap as a watch."""
 
 REVISIONS_PER_KEY: Final = 10
 """Missed revisions per cached key above which a new listing is cheaper than replaying the changes."""
 
 LINGER_SECONDS: Final = 5.0
-"""Seconds for which the watch of a long queue stays open for the next take."""
+"""Seconds for which the watch of a long queue stays open for the next `take` call."""
 
 ASK_SECONDS: Final = 0.005
-"""Initial seconds between watch progress requests, doubled on each retry. etcd ignores some requests."""
+"""Initial seconds between watch progress requests, which repeat with backoff because etcd ignores some."""
 
 SILENT_SECONDS: Final = 1.0
 """Seconds without watch progress before the client falls back to listing the queue."""
@@ -83,7 +83,10 @@ class QueueFollower:
                 self._closing = asyncio.get_running_loop().call_later(LINGER_SECONDS, self._changes.close)
 
     async def refresh(self) -> None:
-        """Update the copy with the changes made before this call. Concurrent callers share a refresh."""
+        """Update the copy with the changes made before this call. Concurrent callers share a refresh.
+
+        If watch progress is unreliable, as in old etcd releases, a copy that contains a free job may remain stale.
+        """
         earlier = self._refreshes
         self.wake()
         async with self._reading:
@@ -105,7 +108,7 @@ class QueueFollower:
             self._replace(*await list_queue(self._calls, self._prefix, self._has_job))
 
     async def _catch_up(self) -> bool:
-        """Read the changes up to the cluster's revision. Return False if a new listing is needed instead."""
+        """Try to read the changes up to the cluster's revision. Return False if a new listing is needed instead."""
         changes = self._changes
         revision = await read_revision(self._calls, self._prefix.first_key)
         is_near = 0 <= revision - changes.revision <= REVISIONS_PER_KEY * len(self.state)
@@ -119,8 +122,8 @@ class QueueFollower:
                 if changes.revision > before:
                     heard_at = self._calls.clock()
                 elif not changes.trusts_progress:
-                    # Old etcd releases report progress unreliably. A claim validates its job, so only an empty result
-                    # needs a listing.
+                    # Old etcd releases report progress unreliably. The transaction that claims a job rechecks it, so a
+                    # listing is needed only if the copy has no free job.
                     return bool(self._has_job(self.state))
                 elif self._calls.clock() >= heard_at + SILENT_SECONDS:
                     return False
@@ -178,7 +181,7 @@ class QueueFollower:
 
 @contextmanager
 def _repeating(ask: Callable[[], None]) -> Iterator[None]:
-    """Call `ask` as soon as the block yields to the event loop, and then at exponentially increasing intervals."""
+    """Call `ask` as soon as the block yields to the event loop, and repeat with capped exponential backoff."""
     timer: asyncio.TimerHandle
 
     def repeat(seconds: float) -> None:

@@ -1,4 +1,4 @@
-"""Listing a queue's claims and oldest jobs. A listing makes the node scan all keys in the queue."""
+"""Listing a queue's job locks and oldest jobs. Sorting by age makes the node scan all jobs in the queue."""
 
 import asyncio
 from collections.abc import Callable
@@ -17,13 +17,13 @@ from meteora.client.users import end_of_prefix
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 
 PAGE_KEYS: Final = 500
-"""Key limit of the first read. The client sorts a queue of up to this size locally."""
+"""Key limit for each job range in the first read. If all jobs fit, the client sorts them locally."""
 
 MAX_SORTED_KEYS: Final = 100_000
 """Maximum jobs that a node is asked to sort. For a longer queue, the client reads the first jobs in key order."""
 
 CACHED_SHARE_DIVISOR: Final = 10
-"""Divisor for the share of a long queue that a client reads: one tenth, in addition to the claimed jobs."""
+"""Divisor for the fraction of a long queue's jobs that a client caches, subject to a minimum of `PAGE_KEYS`."""
 
 MAX_READS: Final = 127
 """Maximum reads per transaction."""
@@ -35,7 +35,10 @@ STEP_KEYS: Final = 1_000
 async def list_queue(
     calls: AsyncCalls, prefix: Prefix, is_enough: Callable[[QueueState], object]
 ) -> tuple[QueueState, int]:
-    """Read the oldest jobs until `is_enough` is satisfied or none remain. Return the state and its revision."""
+    """Read jobs until `is_enough` is satisfied or none remain. Return the state and its revision.
+
+    The oldest jobs are read first, unless the queue exceeds `MAX_SORTED_KEYS`.
+    """
     folder = prefix.key(CLAIMS_FOLDER)
     read_claims = rpc_pb2.RangeRequest(key=folder + FIRST_CLAIM.encode(), range_end=end_of_prefix(folder))
     ranges = (prefix.first_key, folder), (end_of_prefix(folder), prefix.end)

@@ -2,7 +2,7 @@
 
 Rules:
 
-- The copy contains all claims and the oldest jobs. Any missing job is newer than all cached jobs, unless the queue
+- The copy contains all job locks and the oldest jobs. No missing job is older than a cached job, unless the queue
   exceeds `MAX_SORTED_KEYS`.
 - A backoff applies only to the revision that failed. A job that is put again during its backoff is free.
 """
@@ -28,11 +28,11 @@ class Candidate(NamedTuple):
     created: int
     lock_name: str
     old_pauses: list[Entry]
-    """Obsolete backoff claims from earlier revisions of the key."""
+    """Obsolete backoff keys, left by failed attempts at earlier revisions of the job."""
 
 
 class QueueState:
-    """The jobs under a prefix, and the claims on them."""
+    """The jobs under a prefix, and their lock and backoff keys."""
 
     def __init__(self, prefix: Prefix, *, is_whole: bool = False) -> None:
         self._prefix = prefix
@@ -42,7 +42,7 @@ class QueueState:
         self._jobs: dict[str, tuple[int, int]] = {}
         """The create revision and mod revision of each job."""
         self._claims: dict[str, dict[str, Entry]] = {}
-        """The claims, indexed by job key and then by claim key."""
+        """The lock and backoff entries, indexed by job key and then by their own key."""
         self._free: list[tuple[int, str]] = []
         """Sorted (create revision, key) pairs of the free jobs."""
 
@@ -57,7 +57,7 @@ class QueueState:
             yield Candidate(key, created, lock_name, list(self._claims.get(key, {}).values()))
 
     def add(self, entry: Entry) -> None:
-        """Add a job or claim to the copy. Ignore other recipes' keys."""
+        """Add a job, or a job's lock or backoff key, to the copy. Ignore other internal keys."""
         name = self._prefix.name(entry.key)
         if entry.key.startswith(self._folder):
             self._change_claim(entry.key, entry)

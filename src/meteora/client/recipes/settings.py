@@ -30,10 +30,13 @@ Parse = Callable[..., object]
 """A function that takes each value as a keyword argument, and raises if the values are invalid."""
 
 Read = Callable[[], dict[str, bytes]]
-"""A thread-safe function that returns the values of one state."""
+"""A thread-safe function that returns the raw values of one mirror snapshot."""
 
 READ_SECONDS: Final = 0.1
-"""Seconds that a running `parse` call can delay reads. The reader may already have seen the new raw values."""
+"""Seconds for which a read of the settings waits for a pending `parse` call before it uses the previous result.
+
+The wait is useful because the reader may already have seen the new raw values.
+"""
 
 TAKE_OVER_SECONDS: Final = 5.0
 """Seconds that a caller waits for `parse` in another thread before calling `parse` itself."""
@@ -42,7 +45,7 @@ _numbers: Final = count(1)
 
 
 class _Version(NamedTuple):
-    """The values of one state."""
+    """The raw values of one mirror snapshot, with a sequence number."""
 
     number: int
     read: Read
@@ -140,7 +143,7 @@ class Parser:
         self._parse(self._version, lambda _: False)
 
     def finish(self) -> None:
-        """Block until the current state is parsed. The blocking client calls this from application threads."""
+        """Block until the current state is parsed, unless called from `parse`. Application threads call this."""
         version = self._pending()
         if version and (
             self._unclaimed.pop(version.number, False) or not self._wait_for(version.number, TAKE_OVER_SECONDS)

@@ -21,27 +21,27 @@ _EMPTY: Final = Snapshot(MirrorState(), frozenset(), 0, 0)
 
 
 class SharedMirror(Follower):
-    """A mirror that also tracks the turn queue's keys."""
+    """The mirror behind shared state. It also tracks the keys that queue contending writers."""
 
     def __init__(
         self, calls: AsyncCalls, prefix: Prefix, settings: Settings, turns: Turns, on_free: Callable[[], object]
     ) -> None:
-        """Create a mirror that calls `on_free` when it fails, or when the turn queue stops blocking this process."""
+        """Create a mirror that calls `on_free` when it fails, or when the writer queue lets this process commit."""
         super().__init__(calls, prefix, settings)
         self._turns = turns
         self._on_free = on_free
         self._places: set[str] = set()
-        """The turn queue keys in the last state, plus any that have changed since."""
+        """The writer queue's keys in the last snapshot, plus any that have changed since."""
         self._before_turns: set[str] = set()
-        """The keys that sort before the turn queue and may have changed since the last state."""
+        """The keys that sort before `TURNS_FOLDER` and may have changed since the last snapshot."""
         self._in_folders: set[str] = set()
-        """The keys with a slash that may have changed since the last state. All recipe keys contain a slash."""
+        """The keys with a slash that may have changed since the last snapshot. Internal keys all contain a slash."""
         self._snapshot = _EMPTY
         self._ahead: Snapshot | None = None
         self._counted = _EMPTY
         """The baseline for the incremental key counts: the last snapshot, or an empty one during a listing."""
         self.changed_at = 0.0
-        """The time of the last change, on `AsyncCalls.clock`."""
+        """The time at which the mirror last produced a snapshot, on `AsyncCalls.clock`."""
 
     @property
     def snapshot(self) -> Snapshot:
@@ -111,7 +111,7 @@ class SharedMirror(Follower):
             self._on_free()
 
     async def _rest(self) -> None:
-        """Suspend the watch during other processes' turns, so that each commit does not wake every process."""
+        """Pause the watch while far back in the writer queue, so that each commit does not wake every process."""
         if self._calls.routes.etcd_id:
             return  # etcd takes up to 0.1 s to start a watch at a past revision.
         if (key := self._turns.key_to_await(self._snapshot)) is not None:

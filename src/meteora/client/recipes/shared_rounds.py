@@ -26,17 +26,17 @@ from meteora.features import LEVEL_OF_ROUNDS
 from meteora.pb.etcd import round_pb2, rpc_pb2
 
 CONTENTION_SECONDS: Final = 0.1
-"""Seconds to keep using rounds after seeing a competing writer. Without contention, a round wastes a request."""
+"""Seconds to keep using group commit after seeing a competing writer. Without contention, it wastes a request."""
 
 TICKET_SECONDS: Final = 0.2
-"""Seconds after which a node revokes a ticket."""
+"""Seconds that a node gives a process to add its transaction to a group commit."""
 
 REFUSED_SECONDS: Final = 60.0
-"""Seconds to disable rounds after a rejection, for example if the user may write only part of the prefix."""
+"""Seconds to disable group commit after a rejection, for example if the user may write only part of the prefix."""
 
 
 class Rounds:
-    """The client side of the round protocol for one prefix."""
+    """The client side of the group commit protocol for one prefix."""
 
     def __init__(self, calls: AsyncCalls, prefix: bytes) -> None:
         self._calls = calls
@@ -47,16 +47,19 @@ class Rounds:
 
     @property
     def are_possible(self) -> bool:
-        """Whether the cluster supports rounds and no recent error has disabled them."""
+        """Whether the cluster is known to support group commit, and no recent error has disabled it."""
         return self._calls.routes.level >= LEVEL_OF_ROUNDS and self._calls.clock() > self._paused_until
 
     @property
     def are_wanted(self) -> bool:
-        """Whether the next commit should use a round."""
+        """Whether group commit is available and there has been recent contention."""
         return self._calls.clock() < self.contention_seen_at + CONTENTION_SECONDS and self.are_possible
 
     async def enter(self, timeout_seconds: float, *, is_alone: bool) -> round_pb2.EnterReply | None:
-        """Wait for the ticket. On error, suspend rounds and return None, so that a plain commit reports the cause."""
+        """Ask to join a group commit, and return the node's response.
+
+        On error, disable group commit temporarily and return None, so that a plain commit reports the cause.
+        """
         request = round_pb2.EnterReq(prefix=self._prefix, alone=is_alone)
         try:
             return await self._calls.ask(ENTER_ROUND, request, timeout_seconds)
@@ -68,13 +71,13 @@ class Rounds:
     async def commit(
         self, ticket: round_pb2.Ticket, transaction: Callable[[], rpc_pb2.TxnRequest], timeout_seconds: float
     ) -> rpc_pb2.TxnResponse:
-        """Add a transaction to the round, with the retry behavior of `AsyncCalls.write`."""
+        """Add a transaction to the group commit, with the retry behavior of `AsyncCalls.write`."""
         return await self._calls.write(
             ROUND_TRANSACTION, lambda: round_pb2.CommitReq(ticket=ticket, transaction=transaction()), timeout_seconds
         )
 
     async def leave(self, ticket: round_pb2.Ticket) -> None:
-        """Release the ticket without a transaction. If the request fails, the ticket soon expires."""
+        """Leave the group commit without a transaction. If the request fails, `ticket` soon expires."""
         with suppress(RequestError):
             await self._calls.ask(LEAVE_ROUND, ticket, TICKET_SECONDS)
 

@@ -19,7 +19,7 @@ class Statement:
 
     def __init__(self, frame: FrameType, manager: object) -> None:
         self.entered: Any = None
-        """The object that `__enter__` stored for `__exit__`, or None if the application calls them manually."""
+        """The object that `__enter__` stored for `__exit__`. None outside the block, and for manual calls."""
         self.place = id(frame), frame.f_code
         self.line = frame.f_lineno
         self.manager_id = None if manager is None else id(manager)
@@ -27,7 +27,10 @@ class Statement:
         self.exit: weakref.ref[Callable[..., Any]]
 
     def when_dropped(self, callback: Callable[[], object] | None) -> None:
-        """Call `callback` when the `with` statement ends, even if `__exit__` never ran. None removes the callback."""
+        """Call `callback` when the `with` statement ends, even if `__exit__` never ran. None removes the callback.
+
+        This has no effect for an `ExitStack`.
+        """
         bound = self.exit()
         if bound is not None and self.manager_id is not None:
             # The garbage collector skips the callback if the weak reference is itself garbage. In that case it closes

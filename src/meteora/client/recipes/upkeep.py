@@ -2,7 +2,7 @@
 
 Rules:
 
-- A client has one `Upkeep` per event loop, shared by all its recipes. It sends nothing while no recipe is open.
+- A client has one `Upkeep` per event loop, shared by its recipes there. It starts no check while no recipe is open.
 - A healthy client queries only a node that is already responding, so the members can be behind a load balancer.
 - The start and the end of an outage are each logged once. Open mirrors log their own messages instead.
 """
@@ -30,7 +30,7 @@ OUTAGE_SECONDS: Final = 4.0
 """Seconds of unavailability that count as an outage. A leader election normally takes less."""
 
 TICK_SECONDS: Final = 1.0
-"""Seconds between timer ticks. The timer outlives short blocks, so that they don't each need their own."""
+"""Seconds between timer ticks. The timer keeps running briefly when unused, so that short-lived recipes share it."""
 
 
 class OutageLog:

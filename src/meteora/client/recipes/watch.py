@@ -78,7 +78,7 @@ class ChangeStream(AsyncChanges):
         self._failures = 0
         """Failures since the last response."""
         self.obstacle: str | None = None
-        """The reason why the watch is disconnected, or None while a node is serving it."""
+        """The reason why the watch is connecting or has failed. None initially and after each successful response."""
         self._next_progress_at = 0.0
         """Time of the next progress request, on `AsyncCalls.clock`."""
         self._asked_at: float | None = None
@@ -86,17 +86,17 @@ class ChangeStream(AsyncChanges):
         self._cluster_id = 0
         """The id of the cluster that the revisions belong to, or 0 if unknown."""
         self._seen_revision = 0
-        """The highest revision seen from the cluster, used to detect an etcd restore."""
+        """The highest revision from `pin_cluster` or an etcd watch response, used to detect an etcd restore."""
         self._is_etcd = False
         self._is_created = False
         """Whether the node has confirmed the watch on this stream."""
         self.trusts_progress = True
-        """Whether the node sends a progress notification only after the events that it covers."""
+        """Whether the node is assumed to send a progress notification only after the events that it covers."""
         self._was_denied = False
         self.on_etcd_progress_request: Callable[[], None] = lambda: None
         """Called after a progress request is sent to etcd, which may not respond."""
         self.on_progress: Callable[[float | None], None] = lambda _: None
-        """Called on progress, with the lease clock time up to which all acknowledged changes have been returned.
+        """Called on progress, with the lease clock time up to which all acknowledged changes have been received.
 
         The argument is None if an earlier response already reported that time, or if the node is etcd, whose response
         may be stale.
