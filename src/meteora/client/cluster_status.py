@@ -26,7 +26,7 @@ class NodeRoom:
     free_bytes: int
     """Free bytes on its disk; 0 if the node does not measure it."""
     min_free_bytes: int
-    """Bytes that must stay free."""
+    """Free-space threshold in bytes for the node's disk space alarm."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,8 +83,9 @@ class ClusterStatus:
     older_members: str
     """Description of the members that prevent a higher feature level; empty if there are none."""
     alarms: tuple[str, ...]
-    """Reasons why the cluster rejects puts: members that are short of disk space, and the remedy. Empty if it accepts
-    puts."""
+    """The messages of the active space alarms, each with its cause and remedy. The cluster rejects puts while an alarm
+    is active.
+    """
     foreign_endpoints: tuple[str, ...] = ()
     """Descriptions of the configured or advertised endpoints that belong to another cluster."""
 

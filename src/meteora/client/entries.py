@@ -100,7 +100,7 @@ def none_created_after(key: bytes, end: bytes, revision: int) -> rpc_pb2.Compare
 
 
 class Count(int):
-    """A number of keys. The separate type lets `reach` and `checked_revision` reject it as a revision."""
+    """A number of keys. The separate type lets the client reject a count that is passed as a revision."""
 
     __slots__ = ()
 
@@ -159,7 +159,7 @@ Write = Put | Delete
 
 
 def queue_key(name: str, lease_id: int) -> str:
-    """Return the queue key of a lock holder or waiter."""
+    """Return the key that represents a holder or waiter in a lock's queue."""
     return f"{name}/{lease_id:x}"
 
 

@@ -38,7 +38,7 @@ class NoRoomInWrite(NoRoom, OutcomeUnknown):
 
 
 class TooSlow(NotApplied):
-    """Responses were still arriving at the timeout. Request less data, or increase the timeout."""
+    """An attempt timed out while responses were still arriving. Request less data, or increase the timeout."""
 
 
 class Conflict(RequestError):
@@ -80,7 +80,7 @@ class LeaseLost(RequestError):
     def __init__(self, message: str, lease_id: int = 0) -> None:
         super().__init__(message)
         self.lease_id = lease_id
-        """The id of the lost lease; 0 if the cluster rejected a write without identifying the lease."""
+        """The id of the lost lease; 0 if the error does not identify the lease."""
 
 
 class LockLost(LeaseLost):
@@ -102,4 +102,4 @@ def with_unknown(lost: LeaseLost, unknown: OutcomeUnknown) -> LeaseLostInWrite:
 
 
 class LockBusy(RequestError):
-    """A lock was not free within `wait_seconds`, or an outage began during the wait and outlasted it."""
+    """A lock could not be acquired in time, or the calling task or thread already holds it."""

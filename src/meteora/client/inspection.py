@@ -29,7 +29,7 @@ class Usage(NamedTuple):
 
     total: PrefixUsage
     rows: tuple[PrefixUsage, ...]
-    """The usage of each sub-prefix, largest first."""
+    """The usage of the largest sub-prefixes, in descending order."""
     is_approximate: bool
     """Whether there were too many prefixes to track, so that rows may undercount. The total is exact."""
 

@@ -37,7 +37,7 @@ class UndoPlan:
     """The changes that an undo would make."""
 
     steps: tuple[UndoStep, ...]
-    """The steps in key order. Keys that already have their target value are omitted."""
+    """The steps in key order. Keys that already have their target value and lease are omitted."""
     prefix: str | None
     """The prefix to restore; None if the plan reverts only the revision after `to_revision`."""
     to_revision: int

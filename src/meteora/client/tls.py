@@ -18,7 +18,7 @@ _HTTPS: Final = "https://"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TlsConfig:
-    """Client TLS settings. The client reads the files when it is created, and again after a failed handshake."""
+    """Client TLS settings. The client reads the files when it is created, and after a TLS handshake error."""
 
     ca_file: str | Path | None = None
     """PEM file with a root CA, an intermediate CA, or the nodes' own certificates; None to use the system CAs."""

@@ -6,9 +6,9 @@ loop iteration. Rules:
 
 - A batched request has the same result as an unbatched one. A single request is sent with its own RPC method.
 - While a batch is in flight, new requests queue behind it, so batches grow with the load.
-- Only requests with the same endpoint, requirements and timeout share a queue. Reads don't wait for writes,
-  serializable reads don't wait for a quorum, and no request waits for one with a much later deadline.
-- A queued attempt's timeout restarts when the node serves an earlier batch, within the attempt's spare time.
+- Only requests with the same endpoint and request type, and a similar timeout, share a queue. Reads don't wait for
+  writes, serializable reads don't wait for a quorum, and no request waits for one with a much later deadline.
+- A queued attempt's timeout restarts when the node serves an earlier batch, up to the request's overall deadline.
 - Cancelling a request does not affect the rest of its batch. Cancelling all of them cancels the RPC.
 """
 
@@ -50,8 +50,8 @@ OVERHEAD_BYTES: Final = 64
 """Upper bound on the bytes per request in addition to its key and value: tags, lengths and the request id."""
 
 MAX_DEADLINE_SPREAD_SECONDS: Final = 0.1
-"""Maximum difference in seconds between the deadlines in one batch. A node responds more than this long before the
-deadline, so all callers get the node's error instead of a local timeout.
+"""Maximum difference in seconds between the deadlines in one batch. It is less than the margin by which a node normally
+responds before the deadline, so that callers get the node's error instead of a local timeout.
 """
 
 MAX_IN_PROGRESS: Final = 2
@@ -211,7 +211,7 @@ class _Queue:
         self._timeout_seconds = timeout_seconds
         self._spare_seconds = spare_seconds
         self._served_at = float("-inf")
-        """Time at which the node last served a batch."""
+        """Time at which the node last served a batch while other requests were queued."""
         self._loop = asyncio.get_running_loop()
         self._waiting: list[Request] = []
         self._waiting_bytes = 0

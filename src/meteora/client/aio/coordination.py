@@ -265,5 +265,5 @@ class AsyncCoordination:
                 return None
             except LockLost as lost:
                 if term is None or lost.lease_id != term.lease_id:
-                    # The error is from another lock, used inside `act`.
+                    # The error is not about this election's lock: `act` may use other locks.
                     raise

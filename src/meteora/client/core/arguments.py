@@ -25,7 +25,7 @@ def key_text(key: bytes) -> str:
 
 
 def as_name(name: bytes | str) -> str:
-    """Return a name as a plain `str`. An f-string would format a `str` enum member as a different key."""
+    """Return a name as a plain `str`. An f-string would format a `str` enum member as its name, not its value."""
     return key_text(as_bytes(name))
 
 

@@ -1,7 +1,7 @@
 """Cluster selection, for a client whose endpoints may belong to several clusters.
 
-The client sends its cluster id with each request, and nodes of other clusters reject the request. The client selects a
-cluster before its first request, and again when a node of another cluster responds. This module does no I/O. Rules:
+The client sends its cluster id with its requests, and nodes of other clusters reject them. The client selects a cluster
+before its first request, and again when a node of another cluster responds. This module does no I/O. Rules:
 
 - A cluster is alive if one of its nodes knows a leader, or a quorum of its voters responds. A busy node responds with
   an error instead of its status: with auth, a node needs a leader to check an unknown token.

@@ -4,7 +4,8 @@ Rules:
 
 - A server is etcd if it does not implement Meteora's status request, but serves etcd's `MemberList`.
 - etcd does not check a request's cluster id, and the server at an address can be replaced. So the client sends etcd API
-  requests on a connection only after a status request on that connection has verified the server.
+  requests, other than logins and status requests, on a connection only after a status request on that connection has
+  verified the server.
 - The client uses only the configured endpoints. With default settings, every etcd server has the URL localhost:2379 and
   the same cluster id, so the client could not distinguish a member from an unrelated server.
 """

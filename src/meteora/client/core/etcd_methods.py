@@ -35,7 +35,7 @@ PlainReply = (
     | round_pb2.EnterReply
     | round_pb2.LeaveReply
 )
-"""Replies that carry no member list, leader or term."""
+"""Replies from which the client learns no member list, leader or term."""
 
 Answer = MemberReply | EtcdResponse | PlainReply
 AnswerT = TypeVar("AnswerT", bound=Answer)

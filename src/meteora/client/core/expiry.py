@@ -1,7 +1,7 @@
 """Shared leases for keys with a TTL. No I/O.
 
-A lease lasts slightly longer than its keys' TTL. It accepts more keys while at least half a rounding step of that
-margin remains.
+A lease lasts slightly longer than its keys' TTL (see `lease_seconds`). It accepts more keys while its remaining time
+covers their TTL and a margin for latency.
 
 Rules:
 
@@ -21,7 +21,9 @@ MAX_KEYS: Final = 1_000
 """Maximum puts per lease. Expiring more keys at once delays other writes, and with auth each put checks every key."""
 
 STEPS: Final = 32
-"""Divisor for TTL rounding. TTLs are rounded up to a step of 1/64 to 1/32 of the TTL, but at least one second."""
+"""Divisor for TTL rounding. A TTL is rounded up to a multiple of a step, which is 1/64 to 1/32 of the TTL but at least
+one second.
+"""
 
 
 def _step_seconds(ttl_seconds: float) -> int:
@@ -34,7 +36,7 @@ def grant_request(seconds: int) -> rpc_pb2.LeaseGrantRequest:
 
 
 def lease_seconds(ttl_seconds: float) -> int:
-    """Return the lease TTL for a key's TTL: round up to a step, and add one more step."""
+    """Return the lease TTL for a key's TTL: round up to a multiple of the rounding step, and add one step."""
     step = _step_seconds(ttl_seconds)
     return (ceil(ttl_seconds / step) + 1) * step
 
@@ -64,7 +66,7 @@ class SharedLeases:
         lease = self._leases.get().get(lease_seconds(ttl_seconds))
         if lease is None or lease.cluster_id != cluster_id:
             return None
-        # The half step allows for the put's latency.
+        # Half a rounding step allows for the put's latency.
         has_time = lease.ends_at >= now + ttl_seconds + _step_seconds(ttl_seconds) / 2
         return lease if has_time and next(lease.puts) <= MAX_KEYS else None
 

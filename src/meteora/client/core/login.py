@@ -91,6 +91,6 @@ class Login:
         if result.error is ChangeRefused:
             return None  # Auth was disabled: the request needs no token.
         if result.outcome in {AttemptOutcome.UNKNOWN, AttemptOutcome.NOT_APPLIED}:
-            # The request itself was not sent.
+            # Only the login failed: the original request was rejected, and was not resent.
             return replace(result, outcome=AttemptOutcome.NOT_APPLIED, reason=NO_LOGIN + result.reason)
         return result

@@ -43,9 +43,9 @@ class Method(Generic[RequestT, ReplyT]):
     request_type: type[RequestT]
     reply_type: type[ReplyT]
     is_write: bool = False
-    """Whether the method changes data, so that a lost response leaves its outcome unknown."""
+    """Whether the method is treated as a write, so that a lost response leaves its outcome unknown."""
     is_read: bool = False
-    """Whether the method only reads keys, and therefore goes to the preferred endpoints first."""
+    """Whether the method is a read that goes to the preferred endpoints first."""
     needs_quorum: bool = True
     """Whether a node needs a quorum to serve the method."""
     operation: str = ""
@@ -55,7 +55,7 @@ class Method(Generic[RequestT, ReplyT]):
     is_etcds: bool = False
     """Whether the method belongs to etcd's API."""
     is_idempotent: Callable[[RequestT], bool] | None = None
-    """A predicate for whether a write is safe to retry without a request id; None if it never is."""
+    """A predicate for whether a write is safe to retry on etcd, which ignores request ids; None if it never is."""
     sends_cluster_id: bool = True
     """Whether requests carry the cluster id. False for requests that may precede cluster selection."""
     metadata: tuple[tuple[bytes, bytes], ...] = ()

@@ -38,15 +38,15 @@ class AttemptOutcome(Enum):
     """The possible outcomes of a failed attempt."""
 
     UNSERVED = "unserved"
-    """The endpoint is unreachable or is the wrong server. The request had no effect."""
+    """The endpoint is unreachable, unverified, or unable to serve this kind of request. The request had no effect."""
     NOT_APPLIED = "not applied"
     """A node was reached, but the request is known to have had no effect."""
     OVERLOADED = "overloaded"
-    """A queue is full. The request had no effect, and an immediate retry would worsen the overload."""
+    """The node is overloaded. The request had no effect, and an immediate retry would worsen the overload."""
     UNKNOWN = "unknown"
     """The request was sent. It may have been applied, or may be applied later."""
     REFUSED = "refused"
-    """The request had no effect, and a retry would also fail."""
+    """The request was rejected, and is not retried at another node."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ class Failure:
 
     @property
     def is_timeout(self) -> bool:
-        """Whether the attempt timed out."""
+        """Whether the reason text reports a timeout without a response."""
         return "no answer" in self.reason
 
     @property

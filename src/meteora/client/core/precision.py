@@ -1,6 +1,6 @@
 """Precision of time-to-revision lookups, and its effect on undo plans.
 
-Once a second, the cluster records a mark: a timestamp for its latest revision. It thins out old marks (see
+At most once a second, the cluster records a mark: a timestamp for its latest revision. It downsamples old marks (see
 `meteora.state.timeline`). A lookup selects the last mark before the requested time. Revisions between that mark and the
 next may also have been written before the requested time.
 """
@@ -15,13 +15,15 @@ TOLERANCE_MS: Final = 2_000
 """Tolerance in milliseconds. A lookup counts as certain if it can miss only writes this close to the requested time."""
 
 MARK_MS: Final = 1_000
-"""Maximum milliseconds between a write and its mark, while the cluster has a leader."""
+"""Maximum milliseconds until the cluster records a timestamp for a write, while it has a leader."""
 
 SAME_MARK_MS: Final = MARK_MS // 2
-"""Maximum milliseconds between two readings of a mark's timestamp, which the cluster corrects for clock drift."""
+"""Milliseconds by which two reads of a revision's timestamp may differ, due to clock drift correction."""
 
 THINNED_SHARE: Final = 0.002
-"""Maximum width of a time bucket relative to its age. Widths are powers of two; thinning keeps one mark in each."""
+"""Maximum width of a downsampling bucket relative to its age. Widths are powers of two, and each bucket keeps one
+timestamp.
+"""
 
 
 class Match(NamedTuple):
@@ -59,27 +61,34 @@ class Match(NamedTuple):
 def match_of(
     unix_ms: float, before: tuple[int, int], after: tuple[int, int], read_ms: float, outage_ms: float = 0
 ) -> Match:
-    """Return the candidates for a time between two marks, each a revision with its time.
+    """Return the revisions that may have been current at `unix_ms`.
 
-    `read_ms` is the time at which the marks were read from the cluster. An outage may have delayed the second mark
-    by `outage_ms`.
+    `before` and `after` are the recorded (revision, timestamp) pairs around that time, and `read_ms` is when they were
+    read. An outage may have delayed the timestamp in `after` by `outage_ms`.
     """
     (revision, before_ms), (next_revision, after_ms) = before, after
     first_write_ms = max(before_ms, after_ms - MARK_MS - outage_ms - _thinning_delay_ms(read_ms - after_ms))
     is_certain = unix_ms - first_write_ms <= TOLERANCE_MS
-    # Thinning never delays the time of a mark's own revision.
+    # Downsampling never delays the timestamp of a revision that it keeps, such as `next_revision`.
     last_revision = next_revision if outage_ms else next_revision - 1
     return Match(revision, before_ms, revision if is_certain else max(revision, last_revision))
 
 
 def _thinning_delay_ms(age_ms: float) -> int:
-    """Return the width of two buckets: a new leader's clock can move a kept mark into the next one."""
+    """Return the maximum delay in milliseconds that downsampling adds to a timestamp of this age.
+
+    The bound is two buckets, because a new leader's clock can move a timestamp into the next bucket. It is 0 if the
+    buckets are no wider than `MARK_MS`.
+    """
     width_ms = (1 << int(max(age_ms, 0) * THINNED_SHARE).bit_length()) // 2
     return 2 * width_ms if width_ms > MARK_MS else 0
 
 
 def alters_plan(value: bytes | None, planned: kv_pb2.KeyValue | None) -> bool:
-    """Return whether restoring the unleased `value` gives a different result than `planned`. None is an absent key."""
+    """Return whether restoring `value` instead of `planned` changes an undo's result.
+
+    None stands for an absent key. Return False if `planned` has a lease, because an undo skips such keys.
+    """
     if planned is None:
         return value is not None
     return not planned.lease and planned.value != value

@@ -28,6 +28,6 @@ class Removal:
         )
 
     def has_removed(self, reply: raft_pb2.ChangeReply) -> bool:
-        """Return whether any attempt removed the member, given the reply to the last attempt."""
-        # If a retry finds no member, an earlier attempt has removed it.
+        """Return whether the member was removed during this call, given the reply to the last attempt."""
+        # If a retry finds no member, assume that an earlier attempt removed it.
         return reply.state == common_pb2.OK or (self._is_retried and self._member is not None)

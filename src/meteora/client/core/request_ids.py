@@ -30,7 +30,7 @@ CLOCK_JUMP_SECONDS: Final = 0.5
 
 
 def random_client_id() -> int:
-    """Return a random id for a new series."""
+    """Return a random nonzero 64-bit client id."""
     # 0 means that a request has no id.
     return secrets.randbelow((1 << 64) - 1) + 1
 
@@ -104,7 +104,7 @@ class RequestIds:
         return holder[0]
 
     def renew(self) -> None:
-        """Start a new series. Writes that may have been applied keep their ids."""
+        """Switch to a new client id. Writes that may have been applied keep their request ids."""
         self._holders.get()[0] = Series(self._new_client_id())
 
 

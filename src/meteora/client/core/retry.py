@@ -13,8 +13,8 @@ Time and randomness are passed in; this module does no I/O. Rules:
   exponentially, with jitter so that clients that failed together don't retry together.
 - A write goes only to an endpoint that has responded before; the client first probes any other endpoint with a status
   request. So a node that was never reached can't cause an unknown outcome, and the first write goes to the leader.
-- The same applies to requests that require revisions, because the status shows whether the cluster supports them.
-- Reads probe before the client's first request and at a previously failed endpoint, to verify the cluster id.
+- Requests that require revisions also probe first, because the status shows whether the cluster supports them.
+- Other reads probe until a cluster is selected, and at a previously failed endpoint, to verify the cluster id.
 - If a node of another cluster rejects a request, the client probes it immediately. It may belong to the restored
   cluster, and the other endpoints could use up the timeout.
 - Once a write's outcome is unknown, it stays unknown until an attempt succeeds.
@@ -52,13 +52,13 @@ from meteora.pb.etcd import rpc_pb2
 from meteora.rpc.client.call import STILL_ARRIVING
 
 MIN_ATTEMPT_SECONDS: Final = 0.1
-"""Minimum attempt timeout in seconds, and the minimum time that must remain for a retry. A busy node needs a chance to
-respond, because a write that times out has an unknown outcome.
+"""Minimum attempt timeout in seconds, unless the request's own timeout is shorter. A retry also requires this much
+remaining time. A busy node needs a chance to respond, because a write that times out has an unknown outcome.
 """
 
 FIRST_PAUSE_SECONDS: Final = 0.05
 MAX_PAUSE_SECONDS: Final = 0.5
-"""Maximum backoff in seconds: half the shortest election timeout, so that clients find a new leader quickly."""
+"""Maximum backoff in seconds: half the default election timeout, so that clients find a new leader quickly."""
 
 TRANSIENT: Final = (NotApplied, Overloaded, OutcomeUnknown)
 """Final errors after which a new request may succeed."""
@@ -67,8 +67,8 @@ RETRY_SECONDS: Final = 0.1
 """Seconds to wait after a `TRANSIENT` error, for work that retries throughout an outage."""
 
 TURN_SECONDS: Final = 2.0
-"""Maximum seconds to wait for the same client's concurrent update of a key, or its grant of a shared lease. The limit
-lets callers fail together in an outage, instead of one after another.
+"""Maximum seconds to wait for the same client's concurrent key update, shared lease grant or semaphore acquisition. The
+limit lets callers fail together in an outage, instead of one after another.
 """
 
 MAJORITY_RUNS: Final = "a majority of the nodes runs"
@@ -84,14 +84,14 @@ class Attempt(NamedTuple):
     is_probe: bool
     """Whether to send a status request instead of the actual request."""
     is_retry: bool
-    """Whether an earlier attempt has an unknown outcome. Sent as `retry` in a write's request id."""
+    """Whether an earlier attempt of this write may have been applied. Sent as `retry` in the request id."""
     etcd_id: int = METEORA
     """The expected server: `METEORA`, `ANY_ETCD`, or an etcd cluster id."""
     spare_seconds: float = 0.0
     """Seconds by which a slow transfer may extend the timeout."""
 
     def after_extension(self, used_seconds: float) -> "Attempt":
-        """Return a copy with a new timeout, taken from the spare time that remains after `used_seconds`."""
+        """Return a copy with a new timeout, taken from `spare_seconds` after subtracting `used_seconds`."""
         left_seconds = max(self.spare_seconds - used_seconds, MIN_ATTEMPT_SECONDS)
         timeout_seconds = min(self.timeout_seconds, left_seconds)
         return self._replace(timeout_seconds=timeout_seconds, spare_seconds=left_seconds - timeout_seconds)
@@ -105,13 +105,16 @@ class FirstAttempt(NamedTuple):
     failure: Failure | None = None
     """The failure; None if the attempt had no effect and does not count as failed."""
     name: RequestIdHandle | None = None
-    """The request id, for a write."""
+    """The write's request id, if the attempt allocated one."""
 
 
 def first_attempt(
     routes: Routes, is_read: bool, timeout_seconds: float, now_seconds: float
 ) -> tuple[str | None, float]:
-    """Return the endpoint and timeout for a fast-path attempt. The endpoint is None if unresponsive or etcd."""
+    """Return the endpoint and timeout for a fast-path attempt.
+
+    The endpoint is None for etcd, or if the leader or preferred endpoint is not known to be responsive.
+    """
     if routes.etcd_id:
         return None, timeout_seconds
     endpoint = routes.answering_reader(now_seconds) if is_read and routes.preferred else routes.answering_leader
@@ -173,7 +176,7 @@ class Attempts:
         """Whether any node received the request or responded to a probe."""
         self._reasons: dict[str, str] = {}
         self._causes: dict[str, str] = {}
-        """Each endpoint's last failure reason, excluding timeouts."""
+        """Each endpoint's last failure reason since its last successful probe, excluding timeouts and `UNVERIFIED`."""
         self._unusable: set[str] = set()
         """Endpoints whose last failure was permanent."""
         self._unable: set[str] = set()
@@ -192,7 +195,7 @@ class Attempts:
             self.failed(Attempt(first.endpoint, 0.0, 0.0, False, False), first.failure, now_seconds)
 
     def next_attempt(self, now_seconds: float) -> Attempt:
-        """Return the next attempt. Raise the final error, a `RequestError`, if there is no time left."""
+        """Return the next attempt. Raise the final `RequestError` if time has run out or no retry is possible."""
         if self._unusable and self._unusable.issuperset(self._routes.order(now_seconds)):
             raise self._final_error("by any endpoint")
         candidates = self._candidates(now_seconds)
@@ -268,7 +271,7 @@ class Attempts:
             self._is_reached = True
             self._causes.pop(attempt.endpoint, None)
             self._routes.learn(attempt.endpoint, kv_addresses(result), result.leader_id)
-            # Keep a read on this node: the user may have chosen it deliberately.
+            # Keep a plain read on this node: the user may have chosen it deliberately.
             self._next_endpoint = "" if self._is_guarded else attempt.endpoint
             self._routes.note_server(etcd_id_of(result), result.level)
             self._routes.min_lease_seconds = result.min_lease_seconds
@@ -279,7 +282,7 @@ class Attempts:
                 self._note_missing_revisions(attempt, result, now_seconds)
             return
         self._tried_this_round.add(attempt.endpoint)
-        # The write itself was not sent.
+        # Only the probe was sent, so it can't make the request's outcome unknown.
         outcome = AttemptOutcome.UNSERVED if result.outcome is AttemptOutcome.UNKNOWN else result.outcome
         self.failed(attempt, replace(result, outcome=outcome), now_seconds)
 

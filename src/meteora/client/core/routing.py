@@ -55,14 +55,14 @@ class Routes:
         self.min_lease_seconds = 0
         """The minimum lease TTL that a node last reported; 0 if that node can't grant a lease as part of a write."""
         self.refreshed_at = -inf
-        """The time of the last attempt to refresh the member list, successful or not."""
+        """The time of the last successful probe or attempted member list refresh."""
         self._term = 0
         self._failed_at_seconds: dict[str, float] = {}
         self._answering: set[str] = set()
 
     @property
     def members(self) -> Mapping[int, str]:
-        """Member endpoints by node id, from the latest reply."""
+        """Member endpoints by node id, from the latest reply that listed any usable address."""
         return self._view.members
 
     def is_stale(self, now_seconds: float) -> bool:
@@ -70,7 +70,7 @@ class Routes:
         return now_seconds - self.refreshed_at >= STALE_SECONDS
 
     def use(self, cluster_id: int) -> None:
-        """Switch to this cluster, and reset the state of the previous cluster. Do nothing for id 0."""
+        """Select a cluster. If it is a different one, reset the server type, level and term. Ignore id 0."""
         if cluster_id not in (0, self.cluster_id):
             self._answering.clear()
             self.etcd_id = self.level = self.min_lease_seconds = self._term = 0
@@ -135,7 +135,7 @@ class Routes:
             self._term = term
 
     def doubt(self, endpoint: str) -> None:
-        """Require a status probe before the next request to `endpoint`, without lowering its priority."""
+        """Mark `endpoint` as needing a status probe, without lowering its priority."""
         self.distrust(endpoint, -inf)
 
     def distrust(self, endpoint: str, now_seconds: float) -> None:

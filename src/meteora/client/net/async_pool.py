@@ -49,7 +49,9 @@ loop was not running.
 """
 
 CHECK_SECONDS: Final = 0.5
-"""Seconds to delay a background check, so that a burst of cancellations causes few requests."""
+"""Seconds between an interrupted request and the background search for a working node. The delay lets a burst of
+cancellations share one search.
+"""
 
 _Part = TypeVar("_Part")
 _Result = TypeVar("_Result")
@@ -69,15 +71,17 @@ class _Links:
         self._dials: dict[str, tuple[Dial, float]] = {}
         """The latest connection attempt for each endpoint, with its start time."""
         self.owned: _Tasks = {}
-        """The tasks that `close` cancels."""
+        """Background tasks from `AsyncPool.start`, which `close` cancels."""
         self.dialling: _Tasks = {}
         """All connection attempts in progress."""
         self.finishing: _Tasks = {}
-        """Cleanup tasks of context managers that have exited."""
+        """Cleanup tasks, such as lease revocations, that the pool's `close` waits for."""
         self.check: asyncio.TimerHandle | asyncio.Task[None] | None = None
-        """The scheduled or running check. It starts as a timer, because a closing loop must not get new tasks."""
+        """The timer or task from `check_soon`, if any. It starts as a timer, because a closing loop must not get new
+        tasks.
+        """
         self.turns: WeakValueDictionary[bytes | str, asyncio.Lock] = WeakValueDictionary()
-        """Locks that serialize updates per key, logins per endpoint, and shared lease grants per TTL."""
+        """The locks with which `AsyncPool.turn` serializes tasks, by key."""
         self.parts: dict[type, Any] = {}
         self.queues: dict[object, Any] = {}
         self._until_loop_ends: AsyncGenerator[None, None] | None = None
@@ -201,11 +205,11 @@ class AsyncPool(AsyncSender[NodeConnection]):
         return {*links.finishing, *links.dialling}
 
     def finish(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run a context manager's cleanup in a task that survives the caller's cancellation. `close` waits for it."""
+        """Run cleanup in a task that survives the caller's cancellation. `close` waits for it."""
         return _start_in(self._links().finishing, work)
 
     def check_soon(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run `work` in a task after `CHECK_SECONDS`, unless a check is scheduled or running. `close` cancels it."""
+        """Run `work` in a task after `CHECK_SECONDS`, unless earlier work is pending or the pool is closed."""
         links = self._links()
 
         def begin() -> None:

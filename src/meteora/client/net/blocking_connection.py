@@ -6,7 +6,8 @@ CPU.
 
 Invariants:
 
-- Only `_do` touches the connection and TLS state. It runs in one thread at a time, and never waits for I/O.
+- After construction, only `_do` modifies the connection and TLS state. It runs in one thread at a time, and never waits
+  for I/O.
 - A signal handler can interrupt a thread anywhere. If a handler raises within `_do`, the state may be inconsistent, so
   the connection is closed. A handler that uses the same client sees `is_interrupted`, and uses another connection.
 - No thread relies on the reader for longer than `READER_TIMEOUT_SECONDS`.
@@ -328,7 +329,7 @@ class BlockingConnection:
 
     def _is_known_alive(self, now_seconds: float) -> bool | None:
         if self._reader is None:
-            # No thread has read since the last call.
+            # No thread is reading, so process any data that has arrived.
             self._transport.receive()
             self._callbacks.run()
         if not self._http2.is_open or now_seconds - self._http2.last_received_seconds < TRUSTED_SECONDS:

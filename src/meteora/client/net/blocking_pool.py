@@ -56,12 +56,12 @@ class _Links:
         # Reentrant, because signal handlers may use the client, too.
         self.dialling = threading.RLock()
         self.checking = threading.Lock()
-        """A lock that is held while a check is scheduled or running."""
+        """A lock that is held while work from `check_soon` is scheduled or running."""
         self.closed = Flag()
         self.open: dict[str, list[BlockingConnection]] = {}
         self.dials: dict[str, _Dial] = {}
         self.turns: WeakValueDictionary[bytes | str, threading.RLock] = WeakValueDictionary()
-        """Locks that serialize updates per key, logins per endpoint, and shared lease grants per TTL."""
+        """The locks with which `BlockingPool.turn` serializes threads, by key."""
 
 
 class BlockingPool(Sender[BlockingConnection]):
@@ -93,7 +93,7 @@ class BlockingPool(Sender[BlockingConnection]):
                 lock.release()
 
     def check_soon(self, work: Callable[[], None]) -> None:
-        """Run `work` in a thread after `CHECK_SECONDS`, unless a check is scheduled or running."""
+        """Run `work` in a thread after `CHECK_SECONDS`, unless earlier work is pending or the pool is closed."""
         links = self._links.get()
         checking = links.checking
 

@@ -20,7 +20,7 @@ from meteora.rpc.wire.deadline import FROM_ARRIVAL
 from meteora.rpc.wire.status import CallFailed
 
 KEEPALIVE_SECONDS: Final = 1.5
-"""Seconds without data before a keepalive ping, and the timeout for the ping's response.
+"""Minimum seconds without data before a keepalive ping, and the timeout for the ping's response.
 
 Detecting a dead peer takes up to three times this long, which leaves time to fail over within the default request
 timeout. A ping queued behind uploads also gets their transfer time.
@@ -239,7 +239,11 @@ class NodeConnection(ClientConnection):
             self._health_check = None
 
     def ping_after(self, seconds: float, delay: Callable[[], float] | None = None) -> None:
-        """Ping after `seconds` without data. Disconnect if there is no response within `seconds` plus `delay()`."""
+        """Enable keepalive: check every `seconds`, and ping if no data has arrived since the last check.
+
+        Disconnect if there is no response within `seconds` plus `delay()`, which defaults to the time allowed for
+        uploads.
+        """
         self._keepalive = Keepalive(self.loop, seconds, self.ping, self._drop_silent_peer, delay or self._ping_delay)
 
     def data_received(self, data: bytes) -> None:

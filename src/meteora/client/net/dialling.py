@@ -1,7 +1,7 @@
 """Socket dialing: resolve a host name with getaddrinfo, and try all its addresses as in RFC 8305.
 
-Both clients run each connection attempt in its own thread. getaddrinfo can take 30 seconds, and must not block an event
-loop or overrun a deadline. The thread exits soon after the lookup.
+Both clients resolve and connect in a separate thread. getaddrinfo can take 30 seconds, and must not block an event loop
+or overrun a deadline. The thread exits soon after the lookup.
 """
 
 # Python would import this module on the first name lookup. A child forked during that import would deadlock.
@@ -27,7 +27,7 @@ DIAL_SECONDS: Final = 3.0
 """Base timeout in seconds for connecting, and for handshakes. TCP retransmits a lost SYN after one second."""
 
 JOIN_SECONDS: Final = 1.0
-"""Maximum seconds that `close` waits for threads. Only a name lookup takes longer, because it can't be interrupted."""
+"""Maximum seconds that `close` waits for threads. A name lookup can't be interrupted, and may take longer."""
 
 POLL_SECONDS: Final = 0.002
 """Seconds between checks while `close` waits for threads."""

@@ -34,7 +34,7 @@ def why_not_connected(error: BaseException | str) -> str:
 
 
 def is_tls_misconfiguration(error: BaseException | str) -> bool:
-    """Return whether the error is a certificate or TLS mismatch, which a retry would not fix."""
+    """Return whether the error indicates a TLS misconfiguration, as opposed to a lost connection."""
     if isinstance(error, ssl.SSLError):
         return not isinstance(error, ssl.SSLZeroReturnError | ssl.SSLEOFError)
     return str(error) == NO_TLS
