@@ -23,7 +23,7 @@ Response = rpc_pb2.RangeResponse | rpc_pb2.PutResponse | rpc_pb2.DeleteRangeResp
 
 
 class Answers:
-    """A checker for all responses that the clients of a run receive."""
+    """A checker for the responses to etcd range, put, delete and transaction requests in one cluster."""
 
     def __init__(self, replay: Replay, first_revision: int = 0) -> None:
         self._replay = replay
@@ -32,7 +32,7 @@ class Answers:
         self._writers: dict[int, Request] = {}
         """The acknowledged write that created each revision."""
         self._sent: set[bytes] = set()
-        """The values of all writes."""
+        """The values of all writes passed to `sent`."""
         self._not_done: set[bytes] = set()
         """The values of writes that were definitely not applied."""
 
@@ -51,7 +51,7 @@ class Answers:
                 self._fail(f"{request} was refused: {reason}")
 
     def check(self, request: Request, response: Response, known_revision: int) -> None:
-        """Check a response. `known_revision` is the latest revision at the time of the request."""
+        """Check a response and clear its header. `known_revision` is the latest revision at request time."""
         revision, is_write = response.header.revision, _has_changed(response)
         if may_be_stale(request):
             known_revision = 0

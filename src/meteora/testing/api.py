@@ -1,4 +1,4 @@
-"""The client API of simulated machines: the real services behind the real policy, without HTTP/2."""
+"""The client API of simulated machines: the real services and request policy, without HTTP/2."""
 
 import asyncio
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
@@ -144,7 +144,7 @@ class Api:
 
 
 def without_task(work: Callable[[], Awaitable[_T]]) -> asyncio.Future[_T]:
-    """Run a coroutine with the fast path's driver. Cancelling the returned future cancels the coroutine."""
+    """Run a coroutine on a `Driver` instead of a task. Cancelling the returned future cancels it."""
     loop, driver = asyncio.get_running_loop(), Driver()
     result: asyncio.Future[_T] = loop.create_future()
 
@@ -177,7 +177,7 @@ class Apis:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.requests = 0
-        """Number of requests that clients have sent, including requests on streams."""
+        """Number of requests sent through a `SimulatedPool`, including requests on streams."""
         self._apis: WeakKeyDictionary[Node, Api] = WeakKeyDictionary()
 
     def of(self, machine: Machine) -> Api:

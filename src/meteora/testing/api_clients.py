@@ -188,7 +188,7 @@ class SimulatedPool(AsyncPool):
 
     def _machine_at(self, endpoint: str) -> Machine:
         cluster = self._apis.cluster
-        # Only clients that know their cluster id are protected from a rival cluster, so only they are routed to it.
+        # Only clients that know their cluster id can detect a second cluster, so only they are routed to one.
         rivals = cluster.rival.running() if cluster.rival is not None and self._cluster_id() else []
         return next(each for each in (*rivals, *cluster.machines.values()) if each.kv_address == endpoint)
 

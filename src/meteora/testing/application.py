@@ -41,7 +41,7 @@ class Application:
         self.client = SimulatedClient(apis, self.process, username=USER, password=PASSWORD)
         self._numbers = count()
         self._revision = 0
-        """The last revision or fencing token that the client received."""
+        """The latest revision of a single put, or fencing token of a lock, that the client received."""
         self._is_stopping = False
         self._mirror: AsyncMirror | None = None
         self._mirroring = run_in(self.process, self._keep_mirror())

@@ -35,7 +35,7 @@ class Pipe:
             self._pump()
 
     def clear(self) -> None:
-        """Drop the packets in transit."""
+        """Drop the packets that are not yet fully transmitted."""
         self._packets.clear()
 
     def _pump(self) -> None:

@@ -43,7 +43,7 @@ _BOUNDS: Final[tuple[tuple[str, tuple[ModuleType, ...], tuple[int, ...]], ...]] 
 
 @contextmanager
 def low_bounds(random: Random) -> Iterator[None]:
-    """Lower all limits within the block in 70% of the runs, and leave them unchanged in the rest."""
+    """Override the limits in `_BOUNDS` within the block, with a probability of 70%."""
     before = []
     if random.random() < 0.7:
         for name, modules, choices in _BOUNDS:

@@ -31,10 +31,10 @@ SHOWN_BYTES = 40
 
 CROWD_USERS = 4
 CROWD_THINK_SECONDS = 1.0
-"""Mean think time of short-lived clients in seconds: long enough that no session is evicted during a request."""
+"""Mean think time of short-lived clients in seconds. It makes session eviction during a request unlikely."""
 
 SLEEPER_RATE = 0.1
-"""Probability that a short-lived client retries after its session was evicted."""
+"""Probability that a short-lived client delays a retry until its session is evicted. Only one waits at a time."""
 
 Serve = Callable[[Machine], Awaitable[bytes | None]]
 
@@ -85,7 +85,7 @@ class Client:
         self.number = number
         self.operations = 0
         self.was_expired = False
-        """Whether a node reported an expired session during the last operation."""
+        """Whether a node has reported an expired session since the latest operation started."""
         self._cluster = cluster
         self._random: Random = cluster.random
         self._history = history
@@ -180,7 +180,7 @@ class Client:
             series.end(sequence)
 
     async def _sleep(self) -> None:
-        """Wait until enough new clients have written to evict this client's session."""
+        """Wait until new clients have probably evicted this client's session, or until `stop` is called."""
         self._has_sleeper = True
         # A quarter of the operations are reads, which create no session.
         last = self.operations + 1.5 * self._cluster.max_sessions

@@ -55,10 +55,10 @@ from meteora.testing.node_process import NodeProcess
 from meteora.testing.replay import Replay
 
 UPGRADE_RATE = 0.5
-"""Probability that a machine upgrades to the current release when it starts."""
+"""Default probability that a machine upgrades to the current release when it starts."""
 
 CHANGE_SECONDS = 5.0
-"""Timeout for a membership change, in seconds."""
+"""Default timeout for a membership change, in seconds."""
 
 T = TypeVar("T")
 
@@ -77,7 +77,7 @@ class Directory:
         self.is_removed = False
         self.is_copy = False
         self.is_from_new_cluster = False
-        """Whether its node has `--initial-cluster-state new`."""
+        """Whether its node gets `--initial-cluster-state new` when it starts with `--initial-cluster`."""
         self.auto_replace = False
         """Whether the node has `--auto-replace`. Cleared once the node has replaced its old instance."""
         self.successor: Directory | None = None
@@ -176,7 +176,7 @@ class Machine:
 
     @property
     def is_non_member(self) -> bool:
-        """Whether the Raft core is still unaware of its admission, and therefore does not vote."""
+        """Whether the Raft core considers this instance a non-member, and therefore does not vote."""
         return self._core.is_non_member
 
     def holders(self, index: int, term: int) -> list[int]:
@@ -270,7 +270,7 @@ class Machine:
         self.start()
 
     def identify(self, identity: Identity) -> None:
-        """Record the directory's durable identity, and check that only one cluster exists."""
+        """Record the directory's durable identity, and check its cluster id."""
         cluster, directory = self._cluster, self.directory
         if directory.cluster_id not in (0, identity.cluster_id):
             cluster.invariants.fail("a member keeps its identity", f"{self.name} has {identity}")
@@ -343,7 +343,7 @@ class Machine:
             self._cluster.invariants.fail("the log survives a power loss", f"{self.name}: {self.disk.damage}")
 
     def stop(self) -> None:
-        """Request a graceful shutdown, as SIGTERM would."""
+        """Request a graceful shutdown, as SIGTERM would. Do nothing unless the node is running."""
         if self.process is not None and self.node is not None and not self._stop.done():
             self._is_stop_requested = True
             self._cluster.loop.call_in(self.process, 0.0, _settle, self._stop, self._stop.set_result, None)
@@ -426,7 +426,7 @@ class Machine:
         return value
 
     async def hand_over(self) -> None:
-        """Transfer leadership, if this node is the leader."""
+        """Try to transfer leadership, if this node is the leader."""
         await self._serving().leadership.hand_over(2.0)
 
     def campaign(self) -> None:
@@ -480,7 +480,7 @@ class Cluster:
         self.disks: dict[str, Disk] = {}
         """All disks of the run, by the name of their directory."""
         self.files = Path(tempfile.mkdtemp(prefix="meteora-simulation-", dir=_fastest_directory())).resolve()
-        """The temporary directory for real files. It is deleted when this object is collected."""
+        """The temporary directory for real files. It is deleted when the run's first `Cluster` is garbage-collected."""
         weakref.finalize(self, shutil.rmtree, self.files, ignore_errors=True)
         self._write_trace = write_trace
 
@@ -606,7 +606,7 @@ class Cluster:
         return repr(error).replace(f"{self.files}/", "")
 
     def node_failed(self, machine: Machine, error: BaseException) -> None:
-        """Check why a node failed: only a disk error, a stale copy or another cluster's claim is allowed."""
+        """Check why a node failed: only a disk error, a copied directory or `ClaimedByOtherCluster` may cause it."""
         self.trace(f"{machine.name} has failed: {self.error_text(error)}")
         if isinstance(error, StorageError):
             self.faults["node stopped by a disk error"] += 1

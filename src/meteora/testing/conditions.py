@@ -38,7 +38,7 @@ class Conditions:
     history_seconds: float = 0.0
     """Seconds of history that the leader keeps; 0: the default."""
     value_bytes: int = 100
-    """Length of the application's values."""
+    """Size of the application's large values, in bytes."""
     disasters: tuple[Disaster, ...] = ()
     bootstraps_again: bool = False
     """Whether a voter loses its disk at the end of the run and bootstraps a second cluster."""
@@ -50,7 +50,7 @@ class Conditions:
 
     @classmethod
     def draw(cls, random: Random) -> Self:
-        """Choose the conditions independently, so that all combinations occur."""
+        """Choose random conditions. A run never has both a quota and a small disk."""
         space_bytes = random.choice([150_000, 400_000])
         quota_bytes, disk_bytes = random.choice([(0, 0), (0, 0), (0, 0), *2 * [(space_bytes, 0)], (0, space_bytes)])
         return cls(

@@ -17,14 +17,14 @@ from meteora.testing.invariants import Violation
 from meteora.testing.outages import LONGEST_SECONDS, Outages
 
 POLL_SECONDS: Final = 0.01
-"""Seconds between two checks of a copy: less than a node needs to join."""
+"""Seconds between two checks of a stale copy's connections: less than a node needs to join."""
 
 REPLACE_SECONDS: Final = 12.0
 """Seconds allowed for `--auto-replace`: an election, the required inactivity, and two membership changes."""
 
 
 class DirectoryFaults:
-    """Data directory faults. Each public method injects one fault and returns when it is over."""
+    """Data directory faults. Each public method injects at most one fault and returns when it is over."""
 
     def __init__(self, cluster: Cluster, outages: Outages) -> None:
         self._cluster = cluster

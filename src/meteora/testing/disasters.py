@@ -128,7 +128,7 @@ def _check_kept_revisions(old: Model | None, new: Model | None) -> None:
 
 
 def _is_finished(cluster: Cluster, machine: Machine, tool: Callable[[], None]) -> bool:
-    """Run a tool, and return whether it completed. The machine crashes during or right after the run."""
+    """Run an offline tool, and return whether it completed. The disk crashes during or right after the run."""
     cluster.loop.epoch_seconds += OPERATOR_SECONDS
     machine.disk.mend()
     machine.disk.lose_power_after(cluster.random.choice([0, cluster.random.randint(1, 50)]), snapshot_steps_only=False)
@@ -143,7 +143,7 @@ def _is_finished(cluster: Cluster, machine: Machine, tool: Callable[[], None]) -
 
 
 def _begin(new: Cluster, first: Machine) -> None:
-    """Check the result of a tool, and start the node."""
+    """Check the result of a restore or recovery, and start the node."""
     identity = read_identity(first.disk.root)
     earlier = [each for each in new.histories if each is not new]
     if identity is None or identity.cluster_id in {0, *(each.cluster_id for each in earlier)}:

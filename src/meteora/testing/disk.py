@@ -88,9 +88,9 @@ class StateFiles:
     """One database of a state machine."""
 
     pairs: dict[bytes, bytes] = field(default_factory=dict)
-    """The durable pairs as of the last flush."""
+    """The durable pairs."""
     unflushed: list[tuple[PairOrKey, ...]] = field(default_factory=list)
-    """The batches written since the last flush."""
+    """The batches that are written but not yet durable."""
     dead_bytes: int = 0
     """Bytes of flushed pairs that were overwritten or deleted. They use space until a compaction."""
 
@@ -141,7 +141,7 @@ class Disk:
         self.power_lost: Callable[[], None] = lambda: None
         """Callback for a power loss during a disk operation."""
         self.steps = 0
-        """Number of disk steps so far: fsyncs, flushes and file changes."""
+        """Number of disk steps so far. A step is a possible crash point around an fsync, flush or file change."""
         self._steps_left = 0
         """Steps until the scheduled power loss; 0 if none is scheduled."""
         self._counts_snapshots_only = False
@@ -360,7 +360,7 @@ class Disk:
         path.write_bytes(content)
 
     def mend(self) -> None:
-        """Clear all injected faults, and restore the normal latency."""
+        """Cancel scheduled faults, end a disk-full condition, and restore the normal latency."""
         self.fails_next_sync = self.fails_next_flush = self.is_full = False
         self.corrupts_next_read = self.corrupts_next_get = False
         self._steps_left = 0

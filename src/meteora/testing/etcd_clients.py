@@ -90,7 +90,7 @@ class EtcdClient:
         self._limited_user = READER if number % 2 else WRITER
         self._limited_login = EtcdLogin(self._pool, self._limited_user)
         self._uses_request_ids = self._random.random() < 0.5
-        """Whether the client adds request ids to its writes and retries them."""
+        """Whether the client adds request ids to its etcd API writes and retries them."""
         self._client_id = self._random.getrandbits(63) + 1
         self._actions = {
             self._write: 4,

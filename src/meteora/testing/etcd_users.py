@@ -41,7 +41,7 @@ class EtcdUsers:
             watcher.hurry()
 
     def watchers_are_caught_up(self) -> bool:
-        """Return whether all watchers have seen the whole log."""
+        """Return whether all watchers have received their events up to the latest revision."""
         return all(watcher.is_complete() for watcher in self._watchers)
 
     async def read_everywhere(self) -> None:
@@ -55,7 +55,7 @@ class EtcdUsers:
                     keyspace.fail("progress", f"a read from {machine.name} failed")
 
     async def finish(self) -> None:
-        """Stop the watchers, and check the writes and undos that were not acknowledged."""
+        """Stop the watchers, and run the final checks of all writes and undos."""
         await asyncio.gather(*(watcher.stop() for watcher in self._watchers))
         self._answers.check_values()
         self._undos.check_revisions()

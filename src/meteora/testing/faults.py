@@ -18,7 +18,9 @@ from meteora.testing.outages import Outages
 from meteora.testing.replication_faults import ReplicationFaults
 
 LATE_ANSWERS_RATE = 0.15
-"""Fraction of runs with only the "answer late" fault. Other faults usually make a stale leader step down too soon."""
+"""Probability that a random schedule has only the "answer late" fault. Other faults usually make a stale leader step
+down too soon.
+"""
 
 Fault = Callable[[], Awaitable[None]]
 

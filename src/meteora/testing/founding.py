@@ -13,7 +13,7 @@ MAX_START_STEPS: Final = 20
 
 
 async def bootstrap_together(cluster: Cluster) -> None:
-    """Start all machines in random order with the same `--initial-cluster`, and wait for a leader."""
+    """Start all machines in random order, normally with `--initial-cluster`, and wait for a leader."""
     cluster.faults["bootstrap with --initial-cluster"] += 1
     await asyncio.gather(*(_start(cluster, machine) for machine in cluster.machines.values()))
 

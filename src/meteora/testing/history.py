@@ -26,7 +26,7 @@ class Operation:
     kind: OperationKind
     key: bytes
     value: bytes | None
-    """The value that was put or read (None: no such key)."""
+    """The value that was put or read; None for a delete, a missing key, or a get without a response."""
     called_at: float
     returned_at: float = inf
     """The return time; infinite if the outcome is unknown."""

@@ -1,4 +1,4 @@
-"""The invariants of a simulated run (Raft paper, figure 3), checked after every step and every message.
+"""The invariants of a simulated run (Raft paper, figure 3), checked throughout the run.
 
 The checker observes the nodes' messages, disks, applied entries and Raft state. It counts quorums itself, because
 `meteora.raft.quorum` is under test. A violation is raised immediately, so the run stops at the first wrong step.
@@ -14,8 +14,8 @@ The checker observes the nodes' messages, disks, applied entries and Raft state.
 - A leader proposes a membership change only after applying the previous one.
 - A node does not write to a failed disk until it restarts.
 - After a power loss, the log opens, matches its state after some write, and contains all synced writes.
-- Terms never decrease, even across restarts. The commit and applied indexes never decrease while a node runs.
-- An acknowledged write was applied exactly once.
+- The term, commit index and applied index never decrease while a node runs. A durable term survives a restart.
+- An acknowledged write with a request id was applied exactly once.
 - Log compaction removes only entries that are committed and durable in the state machine.
 - A snapshot contains only committed entries, and replaces only an older state.
 - The same applied index implies a byte-identical state and the same membership, even after a snapshot or a crash.
@@ -102,7 +102,7 @@ class Invariants:
         self._supporters: dict[tuple[int, int], set[int]] = {}
         """The ids of the nodes that voted for a candidate, by term and candidate."""
         self._entries: dict[tuple[int, int], tuple[int, Entry]] = {}
-        """Every entry ever written to a disk, as (previous term, entry) by (index, term)."""
+        """The entries that nodes have submitted to their logs, as (previous term, entry) by (index, term)."""
         self._writers: set[str] = set()
         """Names of the nodes that have written to their logs."""
         self._committed: list[int] = [0]
@@ -116,7 +116,7 @@ class Invariants:
         self._results: dict[int, tuple[Applied, ...]] = {}
         """The results of the commands at each index."""
         self._effects: set[tuple[int, int]] = set()
-        """The (client id, sequence) of every write that took effect."""
+        """The (client id, sequence) of every applied write that has a request id."""
         self._seen: dict[str, tuple[int, int, int]] = {}
         """The term, commit index and applied index of each node at its last check."""
         self._configurations: dict[str, Configuration] = {}
@@ -186,7 +186,7 @@ class Invariants:
         self._configurations[member.name] = member.configuration
 
     def restarted(self, member: Member) -> None:
-        """Check a restarted node: its commit index may have decreased, but its term must not."""
+        """Check that a restarted node has kept the term of its votes and append responses."""
         self._seen.pop(member.name, None)
         self._configurations[member.name] = member.configuration
         term = self._terms.get(member.name, 0)

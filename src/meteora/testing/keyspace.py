@@ -94,7 +94,7 @@ class Model:
         self.leases = set(leases)
         self.revision = 1
         self.compacted = 0
-        """The oldest revision that can be read."""
+        """The compacted revision, before which reads fail; 0 if nothing was compacted."""
         if old:
             # Revision 1 has no watch events, so it counts as compacted.
             self._add(self.history[1], ())
@@ -121,7 +121,7 @@ class Model:
         return done
 
     def _deleted_at(self, key: bytes) -> int:
-        """Return the revision that last changed an absent key, or the compacted one if that is later."""
+        """Return the later of an absent key's deletion revision and the compacted revision."""
         return max([self.compacted, *(revision for revision, keys in self.changed_keys.items() if key in keys)])
 
     def _refusal_of_put(self, put: Put, pairs: Pairs) -> Refusal | None:
@@ -152,7 +152,7 @@ class Model:
             self._add(pairs, ())
 
     def compact(self, revision: int) -> Refusal | None:
-        """Make `revision` the oldest readable revision. The model still keeps the older ones."""
+        """Make `revision` the oldest readable one, or return a `Refusal`. `history` keeps the older ones."""
         if revision > self.revision:
             return Refusal.FUTURE
         if revision <= self.compacted:
@@ -260,7 +260,7 @@ def taken(
 
 
 def _is_true(compare: Compare, pairs: Pairs, deleted_at: Callable[[bytes], int]) -> bool:
-    """Return whether a compare holds for all keys in its range. An empty range counts as an absent key."""
+    """Evaluate a compare on `pairs`. A compare of a `Pair` field must hold for all keys in its range."""
     if compare.target is Target.COUNT:
         return _HOLDS[compare.relation](len(keys_in(pairs, compare.key, compare.end)), compare.number)
     if compare.target is Target.LAST_CHANGE:

@@ -1,8 +1,8 @@
 """The lease scenario: under faults, no lease may expire early, and every abandoned lease must expire.
 
-Owners send requests to random machines, with a bias toward stale leaders. Each response guarantees that the lease lasts
-for its full TTL from the time of the request, reduced by the maximum clock skew. Most renewals are routine, so nodes
-batch them. Groups of leases are revoked together, so their entries share fsyncs.
+Owners send requests to random machines, with a bias toward stale leaders. Each successful grant or renewal guarantees
+that the lease lasts for its full TTL from the time of the request, reduced by the maximum clock skew. Most renewals set
+`is_routine`, so nodes may batch them. Groups of leases are revoked together, so their entries share fsyncs.
 """
 
 import asyncio
@@ -53,7 +53,7 @@ FAULT_SECONDS: Final = 3.0
 """Mean seconds between faults. With more frequent faults, the cluster rarely has a leader to grant leases."""
 
 DEPOSED_SECONDS: Final = 4.0
-"""Seconds that a leader stays partitioned, and seconds between two such partitions."""
+"""Seconds that a leader stays partitioned, and minimum seconds between two such partitions."""
 
 CALL_SECONDS: Final = 2.0
 POLL_SECONDS: Final = 0.02

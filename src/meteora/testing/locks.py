@@ -1,7 +1,8 @@
 """The lock scenarios: under faults, a lock must never have more holders than it allows.
 
-Each holder is a real client in its own process, which is paused and partitioned like the nodes. Holders increment a
-counter with writes that the lock guards. An observer watches the counter, and must see each value exactly once.
+Each holder is a real client in its own process, which is paused and partitioned like the nodes. Holders other than
+readers increment a counter with writes that the lock guards. An observer watches the counter, and must see each value
+exactly once.
 """
 
 import asyncio
@@ -98,7 +99,7 @@ async def _put_end(client: SimulatedClient) -> None:
 
 
 class Holders:
-    """Clients that contend for one lock, and the checks on them."""
+    """Clients that contend for one lock, and the checks of that lock's guarantees."""
 
     def __init__(self, cluster: Cluster, kind: Kind = "lock") -> None:
         self._cluster = cluster

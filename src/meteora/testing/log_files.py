@@ -3,7 +3,7 @@
 A process reads all written data. A power loss keeps an arbitrary subset of the blocks written since the last sync.
 After a failed sync, the kernel marks unwritten blocks as clean, so the next sync skips them.
 
-A rename or a removal is durable only after an fsync of the directory.
+A rename or a removal is guaranteed to be durable only after an fsync of the directory.
 """
 
 from collections.abc import Callable, Collection
@@ -16,7 +16,7 @@ from meteora.storage.segment_files import SegmentFile, SegmentFolder
 
 
 class Hooks(NamedTuple):
-    """Callbacks around each file operation, which may raise to inject a fault."""
+    """Callbacks around file changes and syncs, which may raise to inject a fault."""
 
     before_change: Callable[[], object] = lambda: None
     """Called before a file is created, removed or renamed."""

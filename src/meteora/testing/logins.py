@@ -24,7 +24,7 @@ USER: Final = "user"
 
 READER: Final = "read"
 WRITER: Final = "write"
-"""The names of the read-only and the write-only user, and of their roles. Both roles cover all keys."""
+"""The name of the write-only user and of its role, which covers all keys. `READER` is the read-only equivalent."""
 
 PASSWORD: Final = "simulated"
 CALL_SECONDS: Final = 3.0
@@ -65,7 +65,7 @@ class EtcdLogin:
 
 
 async def read_at_new_members(apis: Apis) -> None:
-    """Check that each new member serves no unauthenticated read before it demands a login. Requires auth."""
+    """Check that new members serve no unauthenticated reads, until cancelled. Auth must be enabled."""
     loop = apis.cluster.loop
     pool = SimulatedPool(apis, loop.outside, cluster_id=lambda: apis.cluster.cluster_id)
     known = {machine.name for machine in apis.cluster.machines.values()}

@@ -142,7 +142,7 @@ class SimulatedLoop(AbstractEventLoop):
         self._timers: list[tuple[float, int, Process, TimerHandle]] = []
         self._timer_count = 0
         self.outside = Process(self, "outside", 0.0, 1.0)
-        """The process for code outside the nodes and clients: the network, faults and observers."""
+        """The default process, which runs the network, fault injection and checks."""
 
     def new_process(self, name: str, clock_base: float = 0.0, clock_rate: float = 1.0) -> Process:
         """Create a process whose clock starts at `clock_base`."""
@@ -267,7 +267,7 @@ class SimulatedLoop(AbstractEventLoop):
     def call_in(
         self, process: Process, delay: float, callback: Callable[[*Arguments], object], *args: *Arguments
     ) -> None:
-        """Run a callback in another process, after `delay` true seconds."""
+        """Run a callback in `process`, after `delay` seconds of true time."""
         if delay:
             handle = TimerHandle(_BY_TRUE_TIME, callback, args, self, process.context)
             self._set_timer(self.now + delay, process, handle)

@@ -105,7 +105,7 @@ class MachineFaults:
         disk.change_speed(self._random.choice([0.0005, USUAL_SYNC_SECONDS, 0.02]))
 
     async def fail_sync(self) -> None:
-        """Make the next log fsync or database flush fail."""
+        """Schedule a failure of the next log fsync, or of the next database or snapshot flush."""
         machine = self._outages.any_machine()
         if self._random.random() < 0.7:
             machine.disk.fails_next_sync = True
@@ -124,7 +124,7 @@ class MachineFaults:
         self._outages.any_machine().stall_until = self._cluster.loop.now + self._outages.random_duration()
 
     async def corrupt_read(self) -> None:
-        """Corrupt the next read from a log or a database."""
+        """Corrupt the next read of a log entry from disk, or the database's next `get_many`."""
         machine = self._outages.any_machine()
         if self._random.random() < 0.7:
             machine.disk.corrupts_next_read = True

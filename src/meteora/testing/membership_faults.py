@@ -25,7 +25,7 @@ class MembershipFaults:
         self._operator = operator
 
     async def remove(self) -> None:
-        """Request the removal of a random member."""
+        """Request the removal of a random machine's node."""
         await self._operator.request_change(raft_pb2.RemoveNode, self._outages.any_machine())
 
     async def add(self) -> None:
@@ -37,12 +37,12 @@ class MembershipFaults:
             self._cluster.add_machine().start()
 
     async def change_role(self) -> None:
-        """Request the promotion or demotion of a random member."""
+        """Request the promotion or demotion of a random machine's node."""
         kind = self._random.choice([raft_pb2.AddNode, raft_pb2.AddLearnerNode])
         await self._operator.request_change(kind, self._outages.any_machine())
 
     async def change_many(self) -> None:
-        """Change several roles at once through a joint configuration."""
+        """Request random roles for one or more members through a joint configuration."""
         leader = self._cluster.leader()
         if leader is None or leader.node is None:
             return

@@ -1,8 +1,8 @@
 """The simulated network, with loss, delay, duplication and partitions, and each node's `Transport` on it.
 
 Peer streams open, fail and reconnect like real streams, and the node gets the same notifications. The network is less
-reliable than TCP: packets may be silently lost, delayed, reordered or duplicated. Messages pass through the real wire
-format, so a node receives only encoded fields, and an encoding error fails the run.
+reliable than TCP: packets may be silently lost, delayed, reordered or duplicated. Raft messages pass through the real
+wire format, so a node receives only encoded fields, and an encoding error fails the run.
 
 As in the real transport, entries and other messages use separate connections, each with its own order and bandwidth.
 """
@@ -35,7 +35,7 @@ from meteora.transport.interface import (
 from meteora.transport.packed import pack_batch, pack_message, unpack_batch
 
 CONNECT_TIMEOUT_SECONDS = 3.0
-"""Connect timeout in seconds, modelled on the real transport."""
+"""Timeout for connecting and completing the handshake, in seconds."""
 
 FIRST_PAUSE_SECONDS = 0.05
 MAX_PAUSE_SECONDS = 1.0
@@ -87,7 +87,7 @@ class Network:
         self.late_answer_seconds: dict[int, float] = {}
         """Maximum extra delay of responses to a leader in seconds, by the leader's node id."""
         self.on_delivery: Callable[[Sequence[Message]], None] = lambda _messages: None
-        """Callback for every delivered batch."""
+        """Callback for every delivered batch of Raft messages."""
 
     def heal(self) -> None:
         """Clear all network faults."""
@@ -171,7 +171,7 @@ class SimulatedTransport(Transport):
             stream.report(usage)
 
     def report_promises(self, promises: Promises) -> None:
-        """Send `promises` to all connected peers."""
+        """Send lower bounds on this node's persisted term and log to all connected peers."""
         for stream in self._streams.values():
             stream.report(promises)
 

@@ -124,7 +124,7 @@ class SimulatedNodeDisk(NodeDisk):
         return snapshots
 
     def space(self) -> DiskSpace:
-        """Measure a disk on which only the state takes space. Its reserve is never used up."""
+        """Return the space of a disk that holds only the state. At least half of `MIN_FREE_BYTES` is free."""
         size_bytes = self._cluster.conditions.disk_bytes
         used_share = min(self._machine.state_machine.database.stored_bytes / size_bytes, 1.25)
         return DiskSpace(int(MIN_FREE_BYTES * (3 - 2 * used_share)), 3 * MIN_FREE_BYTES)

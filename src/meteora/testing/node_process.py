@@ -56,7 +56,7 @@ class NodeProcess:
         task.add_done_callback(ended)
 
     async def _run(self, joins: bool) -> None:
-        """Run the node. With `--auto-replace`, restart it after data corruption."""
+        """Run the node. With `--auto-replace` and peer addresses, restart it after data corruption."""
         damage: MeteoraError | None = None
         while True:
             try:
@@ -105,7 +105,7 @@ class NodeProcess:
         return member
 
     async def _restart_if_outdated(self, config: NodeConfig) -> None:
-        """Restart a node stuck in startup if `--initial-cluster` lacks an address. Other waits must end unaided."""
+        """Restart a node that is stuck in startup, if its `--initial-cluster` lacks a machine's address."""
         is_outdated = False
         while not is_outdated:
             await asyncio.sleep(PATIENCE_SECONDS)
@@ -144,7 +144,7 @@ class NodeProcess:
             dialler=SimulatedDialler(self._machine),
             reception=self._reception,
             new_transport=self._new_transport,
-            # As with peer certificates: with auth enabled, a node can join without an announcement.
+            # As with peer certificates, a node may join without being added first, even with auth enabled.
             has_authenticated_peers=True,
             release=self._machine.release,
             clock=lambda: process.local_time() + process.suspended_seconds,

@@ -12,7 +12,7 @@ CALL_SECONDS = 6.0
 
 
 class Operator:
-    """An administrative client that calls nodes as the `meteora` commands do."""
+    """An administrative client that calls nodes over the simulated network."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster

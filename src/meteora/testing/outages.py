@@ -5,7 +5,7 @@ import asyncio
 from meteora.testing.cluster import Cluster, Machine
 
 LONGEST_SECONDS = 6.0
-"""Maximum duration of one outage in seconds: several election timeouts."""
+"""Upper bound of `Outages.random_duration` in seconds: several election timeouts."""
 
 
 class Outages:

@@ -1,4 +1,4 @@
-"""The calls between simulated nodes, besides Raft's streams: Join, Meet, UsersTurn and ChangeConfig."""
+"""Simulated gRPC channels for unary peer calls: Join, Meet, UsersTurn and ChangeConfig."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial

@@ -12,7 +12,7 @@ from meteora.testing.cluster import Cluster
 from meteora.testing.invariants import Violation
 
 RECOVERY_SECONDS: Final = 60.0
-"""Seconds for joins, elections and catching up."""
+"""Seconds allowed for joins, elections and catching up."""
 
 FREEING_SECONDS: Final = 20.0
 """Seconds allowed for a full store to accept puts again after a delete."""

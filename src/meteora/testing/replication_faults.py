@@ -13,7 +13,7 @@ READ_AGAIN_SECONDS = 0.05
 
 
 class ReplicationFaults:
-    """Replication faults. Each public method injects one fault and returns when it is over."""
+    """Replication faults. Each public method injects one kind of fault."""
 
     def __init__(self, cluster: Cluster, outages: Outages, operator: Operator) -> None:
         self._cluster = cluster
@@ -69,7 +69,7 @@ class ReplicationFaults:
         await self._outages.bring_back(machine)
 
     async def break_snapshot(self) -> None:
-        """Disrupt a snapshot transfer. Do nothing if none occurs within `LONGEST_SECONDS`."""
+        """Disrupt a machine that has a snapshot directory, waiting up to `LONGEST_SECONDS` for one."""
         give_up_at = self._cluster.loop.now + LONGEST_SECONDS
         while self._cluster.loop.now < give_up_at:
             ends = [

@@ -14,7 +14,7 @@ ENDS: Final = (b"", b"", b"a\x01", b"b", b"c", b"d")
 """Choices for a range end. They all sort before the keys of other workloads."""
 
 ALL: Final = b"\x00"
-"""The end of a range of all keys."""
+"""The range end that means "no upper bound". As both key and range end, it selects all keys."""
 
 LEASES: Final = 3
 """Number of recent leases that a client keeps using."""
@@ -86,7 +86,7 @@ class Requests:
         return request
 
     def transaction(self, revisions: Sequence[int]) -> rpc_pb2.TxnRequest:
-        """Return a transaction that etcd accepts, which excludes conflicting writes to a key."""
+        """Return a random transaction that passes validation, so it has no conflicting writes to a key."""
         while True:
             unchanged = self._random.sample(KEYS, len(KEYS))
             request = self._transaction(revisions, unchanged, depth=2)

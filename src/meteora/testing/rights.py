@@ -1,7 +1,7 @@
 """The permission scenario: no write sent after a revocation may be applied, even through a lagging member.
 
 Each round grants a new user a permission, partitions one member, and revokes the access through another member. The
-user then sends every kind of write to every member, and the partition heals.
+user then sends several kinds of writes to every member, and the partition heals.
 """
 
 import asyncio
@@ -33,7 +33,7 @@ ENDS_OF_LOGIN: Final = ("delete user", "change password", "enable auth")
 ENDS: Final = ("revoke role", "revoke permission", *ENDS_OF_LOGIN)
 
 LIFE_SECONDS: Final = 3_600
-"""TTL of tokens and leases in seconds: long enough that none expires during the scenario."""
+"""TTL of tokens and leases in seconds: long enough that none expires during its round."""
 
 CALL_SECONDS: Final = 10.0
 SETTLE_SECONDS: Final = 2.0
@@ -207,7 +207,7 @@ def _keys_of(name: str) -> dict[str, bytes]:
 
 
 def _writes(name: str, lease: int) -> list[tuple[Method[Any, Any], Any]]:
-    """Return one write of each kind."""
+    """Return puts, deletes, a batch, a transaction, a lock request, and a lease renewal and revocation."""
     old, new = f"{name}/old".encode(), f"{name}/new".encode()
     return [
         (PUT, kv_pb2.PutReq(key=new)),

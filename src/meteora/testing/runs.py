@@ -38,7 +38,7 @@ def outcomes(
 ) -> Iterator[Outcome]:
     """Run each seed with `seconds` of faults in virtual time, and yield the outcomes in the order of `seeds`.
 
-    With several `workers`, each is a separate process, and `trace` is ignored.
+    With several `workers`, each worker is a separate process, and `trace` is ignored.
     """
     if workers == 1:
         yield from (outcome_of(seconds, seed, trace, story) for seed in seeds)

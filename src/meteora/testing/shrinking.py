@@ -1,7 +1,7 @@
 """Shrinking of a failing run to a shorter run that still fails.
 
-A shorter run of the same seed follows the same steps until its faults end. If it violates the same invariant, it is a
-smaller reproduction.
+A shorter run of the same seed follows the same steps until its faults end, unless it has etcd API clients, in which
+case the upgrade times depend on the duration. If it violates the same invariant, it is a smaller reproduction.
 """
 
 from collections.abc import Callable

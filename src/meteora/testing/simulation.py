@@ -56,7 +56,7 @@ UPGRADE_SECONDS = 2.0
 """Maximum seconds between the upgrades of two machines."""
 
 DISASTER_SECONDS = (3.0, 15.0)
-"""Minimum and maximum seconds of faults before a disaster."""
+"""Range of the random seconds of faults before a disaster. The run's remaining time caps the result."""
 
 ASK_SECONDS = 0.2
 """Seconds between checks for stale leaders, and the timeout of a read from one."""
@@ -73,7 +73,7 @@ class Report:
     snapshots: int = 0
     """Number of installed snapshots."""
     entries: int = 0
-    """Number of committed entries."""
+    """The commit index of the run's last cluster."""
     leaders: int = 0
     """Number of terms that had a leader."""
     faults: Counter[str] = field(default_factory=Counter)

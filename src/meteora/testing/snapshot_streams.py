@@ -24,10 +24,12 @@ from meteora.transport.interface import Identity, OutgoingSnapshot, SnapshotChun
 from meteora.transport.snapshots import SnapshotCall, send_over
 
 KEEPALIVE_SECONDS: Final = (0.1, 4.0)
-"""Minimum and maximum seconds until both ends detect a broken call. Real nodes detect it with keepalive pings."""
+"""Minimum and maximum seconds between checks for a broken call. Real nodes use keepalive pings."""
 
 PIECES_PER_CHUNK: Final = 16
-"""A piece is at least the size of the chunk read divided by this number, because each piece rereads the disk."""
+"""Divisor that sets the minimum size of a simulated chunk from the size of the real chunk. It limits the number of
+simulated chunks, because each needs a disk read.
+"""
 
 
 class Line(Medium, Protocol):

@@ -1,7 +1,8 @@
 """Clients that change a few keys and undo their changes, and the reference model for undo.
 
-Only these clients write these keys, and each write has a new value. Any other revision of the keys is therefore a lease
-expiry, a lease revocation or an undo. An undo must apply a whole submitted plan, to keys unchanged since the plan.
+Only these clients write these keys, and each of their transactions puts a new value. Any other revision of the keys is
+therefore a lease expiry, a lease revocation or an undo. An undo must apply a whole submitted plan, to keys unchanged
+since the plan.
 """
 
 import asyncio
@@ -51,7 +52,7 @@ def _is_changed(model: Model, key: bytes, after: int, until: int) -> bool:
 
 
 class Undos:
-    """A checker for all plans and undos of a run."""
+    """A checker for the plans and undos in one cluster."""
 
     def __init__(self, replay: Replay) -> None:
         self._replay = replay
@@ -91,7 +92,7 @@ class Undos:
                 )
 
     def check_revisions(self) -> None:
-        """Check at the end of a run that each unexplained revision matches an undo with an unknown outcome."""
+        """Check the final history: each unacknowledged undo revision must match a request with an unknown outcome."""
         model, values = self._replay.model, set[bytes]()
         for revision in model.changed_keys if model else ():
             changes = [each for each in self._model.changes(revision) if each.key in KEYS]

@@ -155,7 +155,7 @@ class Watcher:
         self._is_over = False
         self._reads_slowly = True
         self._asked_at: deque[int] = deque()
-        """The latest revision at the time of each outstanding progress request."""
+        """The latest revision at the time of each progress request. Each progress response removes the oldest item."""
         self._watching: asyncio.Task[None] | None = None
 
     def start(self) -> None:
@@ -170,7 +170,7 @@ class Watcher:
         self._reads_slowly = False
 
     def is_complete(self) -> bool:
-        """Return whether every watch has received all events up to the latest revision."""
+        """Return whether every watch was created and has received its events up to the latest revision."""
         revision = self._cluster.keyspace.revision
         return all(each.request.start_revision and not any(each.missing(revision)) for each in self._watches.values())
 
