@@ -207,7 +207,7 @@ def test_release_ends_the_only_hold_from_enter_with_a_warning(thread, client, ca
     lock = thread.submit(handle.__enter__).result()
     handle.release()
     assert lock.lost.is_set()
-    assert "that another caller has entered" in caplog.text
+    assert "that another caller acquired with `__enter__`" in caplog.text
 
 
 def test_release_spares_the_block_of_a_wrapper(thread, client):

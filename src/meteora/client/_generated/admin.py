@@ -79,8 +79,8 @@ class Administration:
         """Remove a node from the cluster. Return whether it was a member at the time of the call.
 
         Raises `ChangeRefused` with the reason if the cluster can't remove it. With `force`, the cluster removes it even
-        if the remaining active members don't form a quorum. In that case, the cluster is unavailable until enough
-        members return, and the call raises `OutcomeUnknown` because the removal can't be committed.
+        if the remaining active members don't form a quorum. Without that quorum, the cluster is unavailable until
+        enough members return, and the call raises `OutcomeUnknown` because the removal can't be committed.
         """
         calls = self._calls
         deadline_seconds = calls.clock() + calls.timeout_seconds
@@ -209,7 +209,7 @@ class Administration:
         self._calls.ask(ROLE_DELETE, auth_pb2.RoleReq(role=role))
 
     def permissions_of(self, role: str) -> tuple[Permission, ...]:
-        """Return a role's permissions. The result is empty for the root role, which permits everything."""
+        """Return the permissions granted to a role. The root role permits everything, regardless of this list."""
         return permissions_of(self._calls.ask(ROLE_GET, auth_pb2.RoleReq(role=role)))
 
     def grant_permission(self, role: str, permission: Permission) -> None:
@@ -274,8 +274,8 @@ class Administration:
         Leases are not exported, so an imported lock key would hold its lock forever. With `revision`, `at` or
         `without_leased`, the export omits leased keys and passes their count to `on_leased`. Otherwise it includes them
         and passes their count to `on_leased_included`, which logs a warning by default. The callback runs at the end,
-        unless the count is 0. If the node's release can't count leased keys, the count is None, and `without_leased`
-        raises `NotSupported`.
+        unless the count is 0. If the node's release can't count the included keys, their count is None, and
+        `without_leased` raises `NotSupported` unless `revision` or `at` is set.
         """
         revision = past_revision(self._calls, revision, at)
         request = maintenance_pb2.ExportReq(

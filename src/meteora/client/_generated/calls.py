@@ -127,7 +127,7 @@ class Calls:
         timeout_seconds: float | None = None,
         metadata: Sequence[Header] = (),
     ) -> AnswerT:
-        """Send a write with a request id in its metadata, and return the reply. The write is applied at most once.
+        """Send a write with a request id, by which Meteora deduplicates retries. Return the reply.
 
         If `request` is a function, each attempt calls it to build the message.
         """
@@ -307,7 +307,7 @@ class Calls:
         else:
             result = self._transmit(attempt, method, request, left_seconds, metadata)
         if isinstance(result, Failure) and self.login.is_needed(result):
-            # Another request's login failed, or the token expired in flight. Only a rejected login is final.
+            # Another request's login failed, or the token expired in flight. Both are worth a retry.
             return Failure(AttemptOutcome.NOT_APPLIED, result.reason)
         return result
 
@@ -348,7 +348,7 @@ class Calls:
         return result
 
     def _log_in(self, attempt: Attempt, token: str) -> Failure | None:
-        """Replace a token that a node has rejected. Return the failure of the login; None if it succeeded."""
+        """Log in to replace a rejected token. Return the failure, or None if the request can be retried."""
         login, endpoint, deadline_seconds = self.login, attempt.endpoint, self.clock() + attempt.timeout_seconds
         # A login at an unreachable node must not block requests to other nodes, or requests with shorter timeouts.
         with self.pool.turn(endpoint, attempt.timeout_seconds):

@@ -32,8 +32,8 @@ class Client(Reader, Writer, History, Coordination, Administration):
 
     `endpoints` are the KV addresses of one or more members, as a comma-separated string or a sequence of strings. The
     client discovers the other members and the leader from responses. It retries a request on other members until it
-    succeeds or `timeout_seconds` has passed. A retried write is applied at most once. Keys and values are bytes, or
-    strings, which are encoded as UTF-8.
+    succeeds or is rejected, or until `timeout_seconds` has passed. A retried write is applied at most once. Keys and
+    values are bytes, or strings, which are encoded as UTF-8.
 
     The client also works with etcd 3.5 or later. In that case, `endpoints` must list all members, and a put, delete or
     transaction with an unknown outcome is retried only if it is a compare-and-swap on a key's revision.
@@ -159,8 +159,8 @@ class Client(Reader, Writer, History, Coordination, Administration):
         - `ttl_seconds`: expire the key after this time, never earlier. Rounding adds up to 2 s or 1/16 of the TTL.
 
         A put without these options works with every release. It returns 0 if the cluster does not support revisions, or
-        if a retry can't recover the original result: after 500 later writes by this client, or on a node older than
-        0.6.0.
+        if a retry can't recover the original result: on a node older than 0.6.0, or if the put was 500 or more writes
+        ahead of this client's oldest unfinished write.
         """
         if if_absent or if_revision is not None or lease is not None or ttl_seconds is not None:
             return super().put(

@@ -105,7 +105,7 @@ class History:
 
 
 def _has_other_plan(calls: Calls, plan: UndoPlan, match: Match) -> bool:
-    """Return whether an undo to any later candidate revision would give a different result."""
+    """Return whether the undo's result depends on which of the revisions in `match` it restores."""
     changed = {as_bytes(step.key) for step in plan.steps if step.action != "leased"}
 
     def alters(change: history_pb2.Change) -> bool:

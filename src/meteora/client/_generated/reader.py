@@ -31,7 +31,7 @@ SCAN_TIMEOUT_FACTOR: Final = 20
 """Timeout multiplier for requests that scan the history of a whole prefix, which is slow even if the reply is small."""
 
 MAX_LIST_ATTEMPTS: Final = 10
-"""Maximum attempts to list a prefix. A listing restarts if its revision is compacted between pages."""
+"""Maximum attempts to list a prefix's current keys. A listing restarts if its revision is compacted."""
 
 _END_OF_TIME_MS: Final = (1 << 63) - 1
 
@@ -91,7 +91,7 @@ def past_revision(calls: Calls, revision: int | None, at: Time | None) -> int:
 
 
 def match_time(calls: Calls, at: Time) -> Match:
-    """Return the candidate revisions for time `at`. Raise `HistoryGone` if it predates the history."""
+    """Return the revisions that may have been current at `at`. Raise `HistoryGone` if it predates the history."""
     now = datetime.now(UTC)
     time = past_time(at, now)
     unix_ms = round(time.timestamp() * 1000)
@@ -107,7 +107,7 @@ def match_time(calls: Calls, at: Time) -> Match:
     after = _request_times(calls, after_ms + SAME_MARK_MS, latest.revision)
     # This host's clock may be behind the cluster's.
     read_ms = max(now.timestamp() * 1000, after.unix_ms[0])
-    # The timeline may have been thinned between the requests, which can drop the selected mark.
+    # The cluster may have downsampled its revision timestamps between the requests, and dropped this revision's.
     before = revision, before_ms if before_ms < after_ms else 0
     return match_of(unix_ms, before, (after.revision, after_ms), read_ms, reply.outage_ms)
 

@@ -43,7 +43,9 @@ MAX_PAUSE_SECONDS: Final = 2.0
 MAX_CONFLICTS: Final = 500
 """Conflict count at which an update fails, once its timeout has passed. 100 contending clients stay far below it."""
 MAX_SLOW_CONFLICTS: Final = 30
-"""The lower conflict limit once `change` calls alone have used up the timeout. Faster writers starve such an update."""
+"""The conflict limit that replaces `MAX_CONFLICTS` once the total time in `change` reaches the timeout. Faster writers
+can starve such a slow update.
+"""
 LEASE_ATTEMPTS: Final = 3
 """Maximum number of leases that a put with a TTL tries. A lease may expire before the put arrives."""
 
@@ -96,7 +98,7 @@ class Writer:
         return self.transaction(put, when=_at(key, 0 if if_absent else if_revision))
 
     def _commit_expiring(self, writes: Sequence[Write], when: Sequence[Condition]) -> int:
-        """Commit writes so that each key lives for at least its `ttl_seconds` after this method returns.
+        """Commit writes so that no key's lease expires within its `ttl_seconds` after this method returns.
 
         After a slow commit, move the unchanged keys to leases that expire later. Return the revision of that move if
         there is only one write, and the original revision otherwise.
