@@ -78,7 +78,7 @@ def own_place_of(location: Location, target: Target, cluster_id: int, revision: 
     )
     if places := _places(own, target):
         if places[0].timeline is not latest:
-            raise question("the cluster may have lost this point in time at a break in its history", own)
+            raise question("this point in time is on an earlier timeline, whose writes the cluster may have lost", own)
         if any(gap.after >= places[0].revision for gap in latest.gaps):
             warn(
                 "a gap follows this point in time: if the cluster's disks were rolled back during the gap, the point "

@@ -49,7 +49,12 @@ def _duration(text: str) -> float:
 )
 @click.option("--metrics-address", metavar="HOST:PORT", type=TEXT, help="Address for Prometheus lag metrics.")
 @click.option("--list", "is_list", is_flag=True, help="Print the time ranges that the archive covers, and exit.")
-@click.option("--verify", "is_check", is_flag=True, help="Like --list, but also check all files for corruption.")
+@click.option(
+    "--verify",
+    "is_check",
+    is_flag=True,
+    help="Like --list, but also check the files that restores need for corruption.",
+)
 @with_output_format
 @with_client_options
 def archive(location: str, is_list: bool, is_check: bool, **options: Any) -> int:
@@ -104,7 +109,7 @@ def _show(location: str, *, reads_files: bool) -> int:
     if problems:
         raise click.ClickException("the archive is not intact: only the ranges listed above can be read or restored")
     if reads_files:
-        write_line("All files are intact.")
+        write_line("All needed files are intact.")
     return SUCCESS
 
 
