@@ -117,7 +117,7 @@ def is_ipv6(host: str) -> bool:
 
 
 def is_wildcard(host: str) -> bool:
-    """Return whether `host` is a wildcard address, which means all interfaces and identifies no remote host."""
+    """Return whether `host` is `0.0.0.0` or `::`, which mean all interfaces and identify no remote host."""
     return host in {"0.0.0.0", "::"}
 
 

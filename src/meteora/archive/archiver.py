@@ -38,7 +38,7 @@ RETRY_SECONDS: Final = 0.5
 """Seconds before a new term starts, and the initial backoff after a failure."""
 
 STALL_SECONDS: Final = 4.0
-"""Seconds that a standby waits for a new file while the archive is behind the cluster."""
+"""Seconds between a standby's checks for new files while the archive is behind the cluster."""
 
 MAX_STALL_MULTIPLIER: Final = 32
 """Maximum multiple of `STALL_SECONDS`.
@@ -47,7 +47,7 @@ A takeover after a stall doubles the wait, so that slow archivers stop deposing 
 """
 
 USERS_SECONDS: Final = 10.0
-"""Seconds between checks for changes to users and roles."""
+"""Seconds between checks for changes to users and roles, while waiting for the next maintenance round."""
 
 ROUND_SECONDS: Final = 60.0
 IDLE_ROUND_SECONDS: Final = 3_600.0
@@ -88,7 +88,7 @@ class Archiver:
         """Multiples of `STALL_SECONDS` without a new file before the next takeover."""
 
     async def run(self) -> None:
-        """Archive until cancelled. Raises `ArchiveRefused`, or a non-retryable `RequestError`."""
+        """Archive until cancelled. Raises non-retryable errors such as `ArchiveRefused` and `PermissionDenied`."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._repeat(self._term, "archiving failed", RETRY_SECONDS, asyncio.Event()))
@@ -166,7 +166,7 @@ class Archiver:
         return timeline_of(self._location, timelines, store.cluster_id)
 
     def _timelines(self) -> list[ArchiveTimeline]:
-        """Return all timelines with their claims loaded. Blocks."""
+        """Return all timelines with their claims loaded. This call blocks."""
         had_files, timelines = self._has_seen_files, timelines_of(self._location)
         has_files = any(each.bases or each.gaps for each in timelines)
         if had_files and not has_files:
@@ -244,7 +244,11 @@ class Archiver:
                 return
 
     def _round(self, term: Recording) -> None:
-        """Remove files first, because the disk may be full. Then take any due backup, merge and audit. Blocks."""
+        """Run one maintenance round. This call blocks.
+
+        Files are removed first, because the disk may be full. If the term is connected, any due backup, merge and audit
+        follow.
+        """
         timelines, upkeep, now = self._timelines(), self._upkeep, self._claimant.claim()
         timeline = next((each for each in timelines if each.id == term.timeline.id), term.timeline)
         with self._maintenance_step("merged files can't be removed"):

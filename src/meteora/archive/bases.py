@@ -24,7 +24,7 @@ from meteora.state.users import USERS_PREFIX, Users
 
 
 class BackupValidator(Protocol):
-    """Checks that a backup belongs to a timeline. Each method raises if it does not, or if the archiver must stop."""
+    """Hooks that abort a backup by raising, for example if it does not belong to the timeline."""
 
     def note_beginning(self) -> None:
         """Validate the backup once the node has fixed its point in time."""
@@ -111,7 +111,7 @@ class _Download:
 
 
 def users_version(records: Iterable[Pair]) -> int:
-    """Return the auth revision in these records, which counts the changes to users and roles."""
+    """Return the auth revision in these records, which increases when users or roles change."""
     return Users().load(records).revision
 
 

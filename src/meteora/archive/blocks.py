@@ -34,7 +34,7 @@ class Facts(NamedTuple):
     A block without revisions may correct the timestamp of `revision`.
     """
     ttls: Numbers
-    """Pairs of lease id and granted TTL in seconds, for the events' leases that still existed when looked up."""
+    """Pairs of lease id and granted TTL in seconds, for the events' leases whose TTL the writer could fetch."""
     leases: Numbers
     """Pairs of lease id and TTL: a full list, or the changes since the last list. TTL 0 means expired or revoked."""
     has_all_leases: bool

@@ -17,7 +17,7 @@ from meteora.archive.location import Chunks, Location, missing
 from meteora.errors import ArchiveUnavailable, ConfigurationError
 
 PART_BYTES: Final = 8 << 20
-"""Maximum bytes per request. S3 allows 10,000 parts per multipart upload."""
+"""Bytes per upload part and per range request. S3 allows 10,000 parts per multipart upload."""
 
 SHORT_BYTES: Final = 1 << 20
 LONG_TIMEOUT: Final = "120s"

@@ -1,7 +1,7 @@
-"""Selection of the timeline and revision for a point in time. Blocks, and raises `ArchiveRefused`.
+"""Selection of the timeline and revision for a point in time. Lookups block, and can raise `ArchiveRefused`.
 
-Rule: a timeline supersedes another only if it started after the other one ended. If they overlap, one may belong to a
-restore drill, so the user must choose.
+Rule: a timeline supersedes another only if it started after the other one ended. If overlapping timelines are both
+candidates, one may belong to a restore drill, so the user must choose.
 """
 
 from itertools import combinations
@@ -23,7 +23,7 @@ class Target(NamedTuple):
 
 
 class Place(NamedTuple):
-    """A point on a timeline. The time only distinguishes lease and user states within one revision."""
+    """A point on a timeline: a revision, and a time that distinguishes lease and user states within it."""
 
     timeline: ArchiveTimeline
     revision: float = inf

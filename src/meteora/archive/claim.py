@@ -1,7 +1,7 @@
 """The claim file, which identifies a timeline's writer and carries the running time from one writer to the next.
 
 An archive's *running time* starts at the wall-clock time. It then advances by a monotonic clock, and only while an
-archiver runs. A wrong wall clock alone therefore cannot make a file expire.
+archiver runs. Retention checks it too, to guard against a wrong wall clock.
 """
 
 import secrets

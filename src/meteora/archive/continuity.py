@@ -1,9 +1,9 @@
 """The check that a cluster's history continues its timeline.
 
-A cluster whose disks were rolled back keeps its id, but its revisions diverge. It wrote all diverging revisions after
+A cluster whose disks were rolled back keeps its id, but its revisions diverge. It wrote the diverging revisions after
 the timeline's end. The check therefore samples revisions for one well before that end whose timestamp matches in the
-cluster and the archive, and compares all later events. If there is none, the comparison starts at the oldest sampled
-revision that the cluster still has a timestamp for.
+cluster and the archive, and compares the readable events from there. If there is none, the comparison starts at the
+oldest sampled revision that the cluster still has a timestamp for, if any.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""The restorable ranges of a timeline, and its missing or corrupt files. Blocks."""
+"""The restorable ranges of a timeline, and its missing or corrupt files. All I/O blocks."""
 
 from collections.abc import Iterator
 from itertools import pairwise

@@ -1,4 +1,4 @@
-"""Key history from an archive, newest change first. Blocks."""
+"""Key history from an archive, newest change first. All I/O blocks."""
 
 from collections.abc import Iterator
 from math import inf
@@ -16,7 +16,7 @@ from meteora.pb.etcd import kv_pb2
 
 
 def history_of(location: Location, wants: Wants, warn: Warn) -> Iterator[PastChange]:
-    """Yield the changes to the selected keys across all timelines. Warn wherever changes are missing."""
+    """Yield the changes to the selected keys across all timelines. Warn about holes and corrupt change files."""
     timelines = successive_timelines(location)
     for timeline in reversed(timelines):
         for number, change in enumerate(_of_timeline(timeline, wants, warn)):

@@ -58,7 +58,7 @@ class Backup(NamedTuple):
 
 
 class UsersFile(NamedTuple):
-    """Users and roles at a point in time. `version` counts their changes; `previous` is the prior file's version."""
+    """Users and roles at a point in time. `version` is their auth revision; `previous` is the prior file's."""
 
     version: int
     previous: int
@@ -67,7 +67,7 @@ class UsersFile(NamedTuple):
 
 
 class Gap(NamedTuple):
-    """An empty file that marks the revisions (`after`, `revision`] as never archived."""
+    """An empty file that records that a writer skipped the revisions (`after`, `revision`]."""
 
     after: int
     revision: int
@@ -75,7 +75,7 @@ class Gap(NamedTuple):
 
 
 class Break(NamedTuple):
-    """An empty file that records how many breaks in the cluster's history precede this timeline."""
+    """An empty file that records how many breaks (divergences of the cluster's history) precede this timeline."""
 
     number: int
 
@@ -107,7 +107,7 @@ def moment_text(revision: int, unix_ms: int) -> str:
 
 
 class ArchiveTimeline:
-    """One listing of a timeline: a cluster's files between two breaks in its history."""
+    """One listing of a timeline: the files for one continuous part of a cluster's history."""
 
     def __init__(self, location: Location, timeline_id: int, sizes: Mapping[str, int]) -> None:
         """Pick the timeline's files from the listing `sizes`, which may include other timelines."""
@@ -140,7 +140,7 @@ class ArchiveTimeline:
         """The revision after which a writer resumes. A base backup may be ahead of it."""
 
     def read_claim(self) -> Claim:
-        """Read the current claim. Blocks."""
+        """Read the current claim. This call blocks."""
         with suppress(ArchiveDamaged), self.location.open(self.claim_name) as source:
             return decode_claim(source.read(100))
         return Claim()
@@ -152,18 +152,18 @@ class ArchiveTimeline:
 
     @property
     def running_ms(self) -> int:
-        """The latest running time recorded in the timeline. Blocks."""
+        """The running time of the claim or the last base backup, whichever is later. Access may block."""
         return max([self.claim.running_ms, *(each.running_ms for each in self.bases[-1:])])
 
     def follows(self, earlier: "ArchiveTimeline") -> bool:
-        """Return whether this timeline started after the last activity of `earlier`. Blocks.
+        """Return whether this timeline started after the last activity of `earlier`. This call may block.
 
         `earlier` must precede this timeline in the order of `timelines_of`.
         """
         return self.first_ms > max(earlier.unix_ms, earlier.claim.unix_ms)
 
     def record_break(self) -> None:
-        """Start the cluster's next timeline. Blocks."""
+        """Start the cluster's next timeline. This call blocks."""
         following = ArchiveTimeline(self.location, self.cluster_id ^ (self.breaks + 1), {})
         self.location.put(following.name(Break(self.breaks + 1)))
 
@@ -171,7 +171,7 @@ class ArchiveTimeline:
         return sorted(filter(None, (parse(kind, name) for name in self.sizes)))
 
     def listed_again(self) -> "ArchiveTimeline":
-        """Return a new listing; blocks."""
+        """Return a new listing. This call blocks."""
         return ArchiveTimeline(self.location, self.id, self.location.sizes(self.folder))
 
     def name(self, file: File) -> str:
@@ -193,7 +193,10 @@ class ArchiveTimeline:
 
 
 def timelines_of(location: Location) -> list[ArchiveTimeline]:
-    """Return all timelines, each sorted after its possible ancestors. Blocks. Raises `ArchiveRefused`."""
+    """Return the location's timelines, sorted by their cluster's latest revision and then by number of breaks.
+
+    This call blocks. Raises `ArchiveRefused` for an unsupported format.
+    """
     sizes = location.sizes(location.timeline)
     found = {(int(match[1]), int(match[2], 16)) for name in sizes if (match := _TIMELINE.match(name))}
     if newer := [version for version, _ in found if version != FORMAT_VERSION]:

@@ -1,6 +1,6 @@
-"""Reconstruction of the state at a point in time, from a base backup and later events. Blocks.
+"""Reconstruction of the state at a point in time, from a base backup and later events. All I/O blocks.
 
-A scratch database holds the records of a node's state, without history, so the keys and events need not fit in memory.
+A scratch database holds the records of a node's state, so the keys and events need not fit in memory.
 """
 
 from collections.abc import Callable, Generator, Iterable, Iterator
@@ -228,7 +228,7 @@ class Moment:
         return self._database.get(records.lease_key(lease)) is not None
 
     def _is_live(self, record_key: bytes) -> bool:
-        """Return False for an expired or revoked lease, and for a large value that was overwritten or deleted."""
+        """Return False for a lease that is not restored, and for a large value that was overwritten or deleted."""
         if record_key[:1] == records.LEASES:
             return records.decode_lease_key(record_key) in self._leases
         if record_key[:1] != records.LARGE:

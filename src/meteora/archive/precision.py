@@ -1,9 +1,9 @@
-"""The range of archived revisions that a requested time may correspond to. Blocks.
+"""The range of archived revisions that a requested time may correspond to. All I/O blocks.
 
 An archiver that is catching up copies timestamps that may be late, because the cluster downsampled them or had an
 outage. The archive does not record the delay, so timestamps from before their writer started are uncertain. A writer's
-number is its start time in nanoseconds. A writer that sees a delayed timestamp later restarts under a new number: see
-`recording`.
+number approximates its start time in nanoseconds. A writer that sees a delayed timestamp later restarts under a new
+number: see `recording`.
 """
 
 from collections.abc import Iterator

@@ -20,10 +20,10 @@ class Progress:
         self._lost_at: float | None = time.monotonic()
         """Monotonic time since which the newest revisions may lack a base backup or a user file."""
         self._complete_at = time.monotonic()
-        """Monotonic time up to which all writes are archived. For an idle cluster, it extends to the next check."""
+        """Monotonic time up to which writes count as archived. For an idle cluster, it extends past the next check."""
 
     def complete_until(self, moment: float) -> None:
-        """Record that all writes before the monotonic time `moment` are archived."""
+        """Count the writes before the monotonic time `moment`, which may be in the future, as archived."""
         self._complete_at = max(self._complete_at, moment)
 
     def fall_behind(self) -> None:

@@ -31,7 +31,7 @@ from meteora.pb.etcd import rpc_pb2
 
 BLOCK_SECONDS: Final = 0.5
 BLOCK_BYTES: Final = 3 << 20
-"""Minimum seconds between blocks, and the event bytes that trigger a block earlier.
+"""Target seconds between blocks, and the event bytes that trigger a block earlier.
 
 A revision should reach the archive within two seconds. The remainder allows for a slow cluster or slow storage.
 """
@@ -43,9 +43,9 @@ UNTHINNED_MS: Final = MARK_MS / THINNED_SHARE
 """Age in milliseconds below which the cluster does not downsample its timestamps."""
 
 MAX_SKEW_MS: Final = 60_000
-"""Maximum milliseconds by which a cluster's timestamp may push a writer's start time ahead of this host's clock.
+"""Approximate limit in milliseconds on how far a cluster's timestamp pushes a writer's start time ahead.
 
-The start time is also the writer's number, and later writers cannot use a lower number.
+The start time is also the writer's number, and later writers must exceed the numbers in the timeline.
 """
 
 _log = get_logger("archive")

@@ -1,4 +1,4 @@
-"""Point-in-time recovery from an archive into the data directory of a new cluster. Blocks."""
+"""Point-in-time recovery from an archive into the data directory of a new cluster. All I/O blocks."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

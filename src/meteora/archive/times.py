@@ -1,9 +1,8 @@
-"""Mapping from a time to a revision of a timeline, tolerating a temporarily wrong clock. Blocks.
+"""Mapping from a time to a revision of a timeline, tolerating a temporarily wrong clock. All I/O blocks.
 
 A clock that jumps and is later corrected crosses some times twice: once while running normally, and once within the
 forward jump. The forward jump is at least as large as the backward step, so a smaller step is the real crossing.
-However, an idle period is indistinguishable from a jump. If the jump could be on either side of the backward step, the
-time is rejected.
+However, an idle period is indistinguishable from a jump. If that makes the revision ambiguous, the time is rejected.
 """
 
 from bisect import bisect_right
@@ -18,7 +17,7 @@ from meteora.archive.layout import ArchiveTimeline
 from meteora.errors import ArchiveDamaged, ArchiveRefused
 
 JITTER_MS: Final = 2_000
-"""Maximum difference in milliseconds between two readings of a revision's timestamp, given correct clocks."""
+"""Milliseconds by which two readings of a revision's timestamp may differ and still count as equal."""
 
 WRONG_START_MS: Final = 86_400_000
 """Milliseconds from a timeline's start in which a backward clock step may correct a jump from before that start."""
@@ -49,7 +48,8 @@ def revision_at(timeline: ArchiveTimeline, unix_ms: float) -> int:
 def _stamps_of_changes(timeline: ArchiveTimeline, unix_ms: float) -> Iterator[Stamp]:
     """Yield the timestamps needed to locate `unix_ms`, reading only some files and using the names of the rest.
 
-    A file's name carries its highest timestamp. Raises `ArchiveDamaged` if a merge has removed a file.
+    A file's name carries the highest `Facts.unix_ms` of its blocks. Raises `ArchiveDamaged` if a merge has removed a
+    file that is read.
     """
     last = Stamp(0, -inf)
     for file, next_ms in zip(timeline.changes, [*(each.unix_ms for each in timeline.changes[1:]), inf], strict=False):

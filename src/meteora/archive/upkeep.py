@@ -1,15 +1,17 @@
-"""Archive maintenance: scheduling base backups, merging small files, and retention. Blocks.
+"""Archive maintenance: scheduling base backups, merging small files, and retention. All I/O blocks.
 
-These rules hold across crashes, with concurrent readers, and with concurrent maintenance by another process:
+These rules guard against crashes, concurrent readers, and concurrent maintenance by another process:
 
 - A merge only adds a file. A later round removes the inputs, once a listing shows both them and the output.
 - A merged file holds consecutive blocks of one writer, so its name identifies its inputs.
-- No merge spans a base backup. Otherwise deleted secrets would be retained until the whole merged file expires.
-- Lease lists at the last base backup's revision are kept, because only timestamps show that they predate it.
+- Files that end on different sides of a listed base backup are not merged. Otherwise deleted secrets would be retained
+  until the whole merged file expires.
+- `trim` keeps files of lease lists at the last base backup's revision, because only timestamps show that they predate
+  it.
 - Retention first verifies the base backup that supersedes the older files. It then removes their base backup markers
   before the other files.
-- A file expires only if it is old by both the wall clock and the running time. Its own timeline's retention period
-  applies too.
+- Retention uses the lesser of two ages: the running-time age, and the distance from the wall clock in either direction.
+  For another timeline, the longer of the two retention periods applies.
 """
 
 from bisect import bisect_left
@@ -34,7 +36,7 @@ SILENCE_MS: Final = 600_000
 """Claim age in milliseconds below which a timeline counts as live, however short its retention period."""
 
 SPANS: Final = (32_768, 1_024, 32)
-"""Maximum blocks per merged file at each level: about five hours, ten minutes and 20 seconds of writes."""
+"""Maximum blocks per merged file at each level. At two blocks per second: 4.6 hours, 8.5 minutes, 16 seconds."""
 
 MERGED_BYTES: Final = 32 << 20
 """Maximum size of a merged file."""
@@ -97,12 +99,12 @@ class Upkeep:
         self._verified.clear()
 
     def remove_redundant_files(self, timeline: ArchiveTimeline) -> None:
-        """Remove partial files and the inputs of completed merges."""
+        """Remove abandoned partial files and the inputs of completed merges."""
         timeline.location.remove_partial_files()
         self._delete(timeline, timeline.merged)
 
     def trim(self, timeline: ArchiveTimeline, now: Claim) -> None:
-        """Remove the files that precede the oldest base backup that retention needs."""
+        """Remove files superseded by the oldest base backup that retention needs, if that backup is intact."""
         if (first := self._first_kept(timeline, now)) is None:
             return
         has_later_base = any(each > first and each.backup > first.backup for each in timeline.bases)
@@ -134,7 +136,7 @@ class Upkeep:
         self._delete(other, [Break(other.breaks)])
 
     def _first_kept(self, timeline: ArchiveTimeline, now: Claim) -> Base | None:
-        """Return the newest usable base backup from before the retention period, or None."""
+        """Return the newest usable base backup whose `_age_ms` has reached the retention period, or None."""
         old = (
             each for each in self._usable_bases(timeline) if _age_ms(each.unix_ms, each.running_ms, now) >= now.keep_ms
         )

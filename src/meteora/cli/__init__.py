@@ -7,8 +7,8 @@ keys as JSON Lines, and `etcd_snapshot` writes snapshots for etcd. `inspection` 
 `history` lists and undoes changes. `check_etcd` finds migration blockers. `configuration` shows a node's settings,
 `completion` sets up shell completion, and `menu` lays out the help.
 
-An error is one line on stderr that begins with `meteora: error:`, and the exit status identifies its kind
-(`exit_status`). Command modules are loaded on demand, and they defer slow imports until needed.
+`run` reports a click error or a `MeteoraError` as one line on stderr that begins with `meteora: error:`. See
+`exit_status` for the exit statuses. Command modules are loaded on demand, and they defer slow imports until needed.
 """
 
 import sys

@@ -60,10 +60,10 @@ def _duration(text: str) -> float:
 def archive(location: str, is_list: bool, is_check: bool, **options: Any) -> int:
     """Continuously back up a cluster to LOCATION, until Ctrl-C.
 
-    LOCATION is a directory or a URL such as s3://bucket/path. The archive holds a base backup and every later revision,
-    normally written within two seconds. With --from-archive, `restore`, `history`, `get`, `export` and `undo` can read
-    any point in time that it covers. If several archivers run, one writes and the others stand by. With authentication
-    enabled, the user needs the root role.
+    LOCATION is a directory or a URL such as s3://bucket/path. The archive holds base backups and later revisions, which
+    are normally archived within two seconds. With --from-archive, `restore`, `history`, `get`, `export` and `undo` read
+    from it. If several archivers run, one writes and the others stand by. With authentication enabled, the user needs
+    the root role.
     """
     if is_list or is_check:
         return _show(location, reads_files=is_check)

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from meteora.offline.restore import Read
 
 _ADDRESS_SETTINGS: Final = ("address", "raft_port", "kv_port", "advertise_address")
-"""Settings that determine a node's addresses."""
+"""Address settings that `restore` accepts."""
 
 _COMPRESSION_MAGIC: Final = {
     b"\x1f\x8b": "gzip",
@@ -337,7 +337,7 @@ def opened_backup(file: Path) -> Iterator[tuple[BufferedReader, int]]:
 
 
 def _reject_compressed(source: BufferedReader) -> BufferedReader:
-    """Return the file. Raise `BackupDamaged` if it is compressed."""
+    """Return the file. Raise `BackupDamaged` if it starts with a magic number in `_COMPRESSION_MAGIC`."""
     for magic, program in _COMPRESSION_MAGIC.items():
         if source.peek(len(magic)).startswith(magic):
             raise BackupDamaged(f"it is compressed with {program}: unpack it first")

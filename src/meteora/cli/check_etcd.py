@@ -38,9 +38,9 @@ if TYPE_CHECKING:
 async def check_etcd(client: "AsyncClient", command: tuple[str, ...]) -> int:
     """Check whether a running etcd can be migrated to Meteora in place.
 
-    This dry run downloads a snapshot of each voter to TMPDIR and runs the migration checks on the snapshots. If you
-    pass etcd's COMMAND after --, it also checks the flags, the ETCD_ variables and this host's files. The exit status
-    is 1 if it finds an obstacle.
+    This dry run downloads a snapshot of each reachable voter to TMPDIR and runs the migration checks on the snapshots.
+    If you pass etcd's COMMAND after --, it also checks the flags, the ETCD_ variables and this host's files. The exit
+    status is 1 if it finds an obstacle.
     """
     from meteora.migrate.etcd_members import fetch_members  # noqa: PLC0415  slow import
     from meteora.server.swap.forecast import Forecast, check_cluster  # noqa: PLC0415  slow import

@@ -34,9 +34,9 @@ _COLUMNS = ("ID", "ROLE", "KV ADDRESS", "RAFT ADDRESS", "TERM", "APPLIED", "COMM
 def status(client: "Client", output_format: str) -> int:
     """Show the members and their replication progress.
 
-    Each row shows the status reported by that member. If a node does not respond, its peers report whether it is down
-    or just unreachable from this host. The exit status is 3 if no node responds, no leader is known, or the endpoints
-    belong to different clusters.
+    Each member reports its own progress. If a node does not respond, its peers may report whether it is down or just
+    unreachable from this host. The exit status is 3 if no node responds, no leader is known, or the endpoints belong to
+    different clusters.
     """
     cluster = client.status()
     write_lines(json.dumps(as_json(cluster), indent=2) if output_format == "json" else as_table(cluster))
@@ -142,7 +142,7 @@ def _row(member: "MemberStatus", leader_id: int | None) -> tuple[str, ...]:
 
 
 def as_json(cluster: "ClusterStatus") -> dict[str, Any]:
-    """Return the status as a JSON object. All fields are always present; unknown values are null."""
+    """Return the status as a JSON object. All fields are always present; unknown progress values are null."""
     return {
         "cluster_id": cluster.cluster_id,
         "leader_id": cluster.leader_id,

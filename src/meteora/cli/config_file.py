@@ -1,6 +1,7 @@
 """A node's TOML configuration file. Keys are long option names (`raft-port = 7001`), and there are no tables.
 
-Every invalid setting is reported with its file and line. TOML types are enforced, so a port can't be a string.
+Errors for unknown keys and invalid values include the file and a line number. TOML types are enforced, so a port can't
+be a string.
 """
 
 import re
@@ -109,7 +110,7 @@ def _syntax_error(path: Path, text: str, message: str) -> str:
 
 
 def _line_of(key: str, text: str) -> int:
-    """Return the first line number that defines a key or table, or 1 if its name is written with escapes."""
+    """Return the number of the first line that appears to define a key or table, or 1 if there is none."""
     found = re.search(rf"""^[ \t]*\[*[ \t]*["']?{re.escape(key)}["']?[ \t]*[=.\]]""", text, re.MULTILINE)
     return 1 if found is None else text.count("\n", 0, found.start()) + 1
 

@@ -37,8 +37,8 @@ def config() -> None:
 def check(context: click.Context) -> int:
     """Check the configuration file and environment variables for errors.
 
-    The command does not start a node or check the disk or network. The exit status is 2 if `meteora start` would reject
-    the configuration. Unknown variables only cause a warning, because they may belong to another program.
+    The command does not start a node or check the disk or network. The exit status is 2 if it finds an error. Unknown
+    variables only cause a warning, because they may belong to another program.
     """
     for warning in warnings_of(os.environ):
         warn(warning)
@@ -77,7 +77,7 @@ def show(context: click.Context, /, form: str, **_options: Any) -> int:
 
 
 def _problems(context: click.Context) -> list[str]:
-    """Return the configuration errors that `start` would report, given the file loaded in `context`."""
+    """Return the errors in the settings from the environment and from the file loaded in `context`."""
     file = config_file(context)
     problems = list(file.problems if file else ())
     started = click.Context(start, parent=context, info_name="start", default_map=context.default_map)

@@ -90,10 +90,10 @@ def verify(data_directory: Path) -> int:
 def recover(force_new_cluster: bool, data_directory: Path, bump_revision: int | None, is_agreed: bool) -> int:  # noqa: ARG001  required only as a confirmation
     """Create a new cluster from one stopped node after permanent quorum loss.
 
-    Entries stored only on other members are lost. The command prints the planned changes and possible data loss, then
-    asks for confirmation. Stop all remaining nodes, run it on each, and answer no. Choose the node whose last entry has
-    the highest term, breaking ties by the highest index. Copy its data directory, run the command there again, and
-    answer yes. Do this on exactly one node.
+    Entries stored only on other members are lost. By default, the command prints the planned changes and possible data
+    loss, then asks for confirmation. Stop all remaining nodes, run it on each, and answer no. Choose the node whose
+    last entry has the highest term, breaking ties by the highest index. Copy its data directory, run the command there
+    again, and answer yes. Do this on exactly one node.
 
     If nodes started from old copies of their data have elected a leader, two histories exist, and either can have the
     highest term. In that case, first choose the history with the writes that you need, and compare only its nodes.

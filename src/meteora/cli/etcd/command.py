@@ -62,8 +62,9 @@ def _flags(title: str, flags: Iterable[str]) -> str:
 def etcd(context: click.Context, flags: tuple[str, ...]) -> int:
     """Run a Meteora node with etcd's flags.
 
-    Accepts the flags, ETCD_ variables and YAML --config-file of etcd 3.4 to 3.7, with etcd's defaults. METEORA_
-    variables apply to any settings that these leave unset. A link to meteora that is named etcd also runs this command.
+    Reads the flags, ETCD_ variables and YAML --config-file of etcd 3.4 to 3.7, and follows etcd's main defaults. Some
+    flags are ignored or refused. METEORA_ variables apply to settings that are left unset. A link to meteora that is
+    named etcd also runs this command.
     """
     arguments = parse_arguments(flags)
     if HELP in arguments:

@@ -1,7 +1,7 @@
 """The keys of etcd's YAML file as etcd 3.4 to 3.7 read them: case-insensitive, each valid in a specific section.
 
-A security-related key is either honoured or fails startup. etcd also accepts undocumented keys that match fields of its
-Go struct, so setting those in `_GO_FIELDS` fails startup too.
+Misplaced keys are marked so that `sources` can reject them, because ignoring one could weaken security. etcd also
+accepts undocumented keys that match fields of its Go struct. A non-default value for one in `_GO_FIELDS` fails startup.
 """
 
 from collections.abc import Iterator, Mapping
@@ -53,7 +53,7 @@ _GO_FIELDS: Final = {
     "advertiseclienturls": "advertise-client-urls",
     "advertisepeerurls": "initial-advertise-peer-urls",
 }
-"""The documented key for each undocumented Go struct field."""
+"""The documented key to use instead of each rejected Go struct field."""
 
 
 class Entry(NamedTuple):
@@ -71,7 +71,7 @@ class Entry(NamedTuple):
 
 
 def entries(document: object) -> Iterator[Entry]:
-    """Yield the keys of a parsed file. Raise `ConfigurationError`, without the file name, if it is invalid."""
+    """Yield the relevant keys of a parsed file. Raises `ConfigurationError`, without the file name."""
     for name, value in _mapping(document, "the top level").items():
         key = name.casefold()
         if key in _SECTIONS:

@@ -1,7 +1,7 @@
-"""All flags of etcd 3.4 to 3.7, grouped by how a node handles them.
+"""The flags of etcd 3.4 to 3.7, grouped by how a node handles them.
 
-A security flag either has the same meaning as in etcd or fails startup. As an exception, a security or durability flag
-may be ignored if the node is at least as safe without it.
+Rule: add a security or durability flag to `IGNORED` only if the node is at least as safe without it. Otherwise, honour
+the flag or refuse it.
 """
 
 import re
