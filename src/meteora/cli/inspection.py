@@ -49,7 +49,7 @@ def _with_rows(*, depth: int, limit: int) -> Callable[[Callable[..., int]], Call
         return click.option(name, metavar="COUNT", type=kind, default=default, show_default=True, help=meaning)
 
     depths = number("--depth", depth, "Number of key segments to group by.")
-    limits = number("--limit", limit, "Maximum rows per table.")
+    limits = number("--limit", limit, "Maximum rows per table, excluding summary rows.")
     separator = click.option(
         "--separator",
         metavar="TEXT",

@@ -110,7 +110,7 @@ def _write_value(key: bytes, value: bytes) -> int:
 @click.option(
     "--serializable",
     is_flag=True,
-    help="Read a single node's data, even without a quorum. Prints the maximum staleness to stderr.",
+    help="Read a single node's data, even without a quorum. Prints the maximum staleness, if known, to stderr.",
 )
 @click.option("--prefix", "is_prefix", is_flag=True, help="Print all keys that begin with KEY, one per line.")
 @with_point_in_time

@@ -32,7 +32,7 @@ _ttl = click.option(
     type=seconds,
     default=10.0,
     show_default=True,
-    help="Lease TTL. Another host can take over after this host has been unreachable for this long.",
+    help="Lease TTL. Another host can take over about this long after the last renewal.",
 )
 _value = click.option(
     "--value",
@@ -55,7 +55,7 @@ _settings: Final = {"allow_interspersed_args": False}
     "wait_seconds",
     metavar="DURATION",
     type=SecondsRange(min=0),
-    help="Maximum time to wait for the lock.",
+    help="Time to wait for the lock before failing.",
 )
 @click.argument("name", type=TEXT)
 @_command
