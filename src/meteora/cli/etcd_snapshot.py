@@ -68,9 +68,9 @@ def etcd_snapshot(
 ) -> int:
     """Write a snapshot for `etcdutl snapshot restore` to FILE, from a stopped member or a backup.
 
-    The snapshot contains keys with their revisions and history, leases, users and roles. Without FILE, the command only
-    reports which member to use. It does not modify the data directory, and writes FILE atomically like `meteora
-    backup`. It then prints the command that restores FILE on each member.
+    The snapshot contains keys with their revisions and history, leases, users and roles. With -d and no FILE, the
+    command only compares the members. It does not modify the data directory, and writes FILE atomically unless it is
+    stdout. It then prints the command that restores FILE on each member.
     """
     if bool(directories) == (backup is not None):
         raise click.UsageError("specify exactly one of -d and --from-backup")

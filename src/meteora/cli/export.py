@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from meteora.client import AsyncClient, Client
 
 OUTPUT_BYTES: Final = 64 * 1024
-"""Output buffer size in bytes."""
+"""Number of buffered bytes at which the output is flushed."""
 
 BATCH_LINES: Final = 1_000
 """Maximum lines per import batch. A node accepts about this many puts in one message."""
@@ -231,9 +231,9 @@ class _Batch(NamedTuple):
 
 
 class Puts:
-    """The write pipeline of an import. It keeps several batches in flight so that the cluster stays busy.
+    """The write pipeline of an import. It overlaps batches so that the cluster stays busy.
 
-    Lines with the same key take effect in file order.
+    If a key is repeated, the last line wins.
     """
 
     def __init__(self, client: "AsyncClient") -> None:

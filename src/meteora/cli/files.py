@@ -21,8 +21,8 @@ def dash_for_stdout(_context: click.Context, _parameter: click.Parameter, file: 
 def replaced(file: Path) -> Iterator[BinaryIO]:
     """Yield a temporary file that replaces `file` when it is complete and durable, or is removed after an error.
 
-    Only the owner can ever read it, because it may hold all data of a cluster. Two commands that write to one path have
-    separate temporary files.
+    It is created with owner-only permissions, because it may hold all data of a cluster. Two commands that write to one
+    path have separate temporary files.
     """
     if file.exists() and not file.is_file():
         raise click.ClickException(f"{file} is not a regular file: specify another path, or - for standard output")

@@ -49,8 +49,8 @@ def _archived_history(archive: str, *, key: str, is_prefix: bool, limit: int | N
 def history(client: "Client", key: str, is_prefix: bool, limit: int | None) -> int:
     """Print the retained changes to KEY, newest first.
 
-    Each line shows the approximate time, the revision, put or delete, the key and its value. The exit status is 1 if
-    the history contains no changes to KEY.
+    Each line shows the approximate time if known, the revision, put or delete, the key and, for a put, its value. The
+    exit status is 1 if no changes are found.
     """
     name = os.fsencode(key)
     changes = client.history(None if is_prefix else name, prefix=name if is_prefix else None, limit=limit)
@@ -116,9 +116,9 @@ def undo(
 ) -> int:
     """Undo REVISION, or revert a prefix to an earlier state. `meteora history` shows the revisions.
 
-    The command prints the changes and asks for confirmation. It applies them as one new revision, which you can also
-    undo. If another client has modified one of the keys, the command reports that key and changes nothing. Keys with
-    leases are skipped. With --key-by-key, each key is reverted separately.
+    By default, the command prints the changes, asks for confirmation, and applies them as one new revision, which you
+    can also undo. If one of the keys has a conflicting change, the command reports that key and changes nothing; see
+    --skip-changed. Keys with leases are skipped. With --key-by-key, each key is reverted separately.
     """
     if skip_changed and revision is None:
         raise click.UsageError("--skip-changed needs REVISION: --prefix and --to revert all newer changes")

@@ -122,7 +122,7 @@ def _others(total: "PrefixUsage", rows: Sequence["PrefixUsage"]) -> list[int]:
 def top(client: "Client", /, samples: int | None, by: str, **sampling: Any) -> int:
     """Show the busiest clients, hosts and prefixes, and lagging watches.
 
-    Nodes collect these statistics only while the command runs. With authentication enabled, it requires the root role.
+    Nodes collect these statistics on demand. With authentication enabled, the command requires the root role.
     """
     is_live = sys.stdout.isatty() and not wants_json() and samples is None
     with suppress(*(KeyboardInterrupt,) if is_live else ()):

@@ -1,4 +1,4 @@
-"""The commands that read and write keys. Keys and values are the raw bytes of the shell arguments."""
+"""The commands that read and write keys. Key and value arguments are treated as raw bytes."""
 
 import os
 import sys
@@ -180,7 +180,7 @@ def ls(client: "Client", /, *, prefix: str, **selection: Any) -> int:
 def delete(client: "Client", key: str, is_prefix: bool) -> int:
     """Delete KEY.
 
-    Prints OK once a quorum has the change on disk, whether or not the key existed.
+    Prints OK (with --prefix, the count) once a quorum has the change on disk, whether or not the key existed.
     """
     if is_prefix:
         deleted = client.delete_prefix(os.fsencode(key))
@@ -198,7 +198,7 @@ def _value_from_standard_input() -> bytes:
 
 
 def _hint(client: "Client", prefix: bytes) -> str:
-    """Return a hint about --prefix if any readable key begins with `prefix`, otherwise an empty string."""
+    """Return a hint about --prefix if a lookup finds a key that begins with `prefix`, otherwise an empty string."""
     with suppress(RequestError):
         if client.keys(prefix, limit=1):
             return ": --prefix prints the keys that begin with it"

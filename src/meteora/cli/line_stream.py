@@ -1,6 +1,6 @@
-"""Lines from a file or a pipe, read without blocking the event loop.
+"""An asynchronous line reader for files and pipes.
 
-A pipe is read only when it has data, so Ctrl-C can interrupt a command that is waiting for input.
+The event loop keeps running while a pipe is empty, so Ctrl-C can interrupt a command that is waiting for input.
 """
 
 import asyncio
@@ -12,14 +12,14 @@ from meteora.errors import ConfigurationError
 from meteora.text_files import LONGEST_MARK_BYTES, encoding_of
 
 READ_BYTES: Final = 256 * 1024
-"""Bytes per read."""
+"""Maximum bytes per read."""
 
 _BACKUP_MAGIC: Final = b"meteora-backup-"
 """Magic prefix shared by all versions of Meteora's backup format. See `meteora.state.backup`."""
 
 
 class LineStream:
-    """The lines of a stream, as UTF-8 without trailing newlines."""
+    """The lines of a stream, without trailing newlines. Encodings with a byte order mark are converted to UTF-8."""
 
     def __init__(self, source: BinaryIO, name: str, max_line_bytes: int) -> None:
         """Wrap `source`. `name` identifies it in error messages."""
@@ -32,7 +32,7 @@ class LineStream:
     async def batches(self, max_lines: int) -> AsyncIterator[list[bytes]]:
         """Yield all lines as they arrive, up to `max_lines` at a time.
 
-        Raise `ConfigurationError` if the stream can't be read, has a NUL byte, or has a line that is too long.
+        Raise `ConfigurationError` if the stream can't be read, has a NUL character, or has a line that is too long.
         """
         async for lines in self._whole_lines():
             for begin in range(0, len(lines), max_lines):
@@ -81,7 +81,7 @@ class LineStream:
             raise ConfigurationError(f"{self._name} can't be read: {error}") from error
 
     async def _read(self) -> bytes:
-        """Return the available data, or empty bytes at EOF."""
+        """Return the next chunk of data, or empty bytes at EOF."""
         try:
             await self._wait()
             data = self._source.read1(READ_BYTES)  # type: ignore[attr-defined]  # buffered streams have read1

@@ -1,6 +1,7 @@
 """The parent side of running a command under `meteora lock`. `supervisor` is the child side.
 
-Invariant: the lock is released only after the supervisor has exited.
+Invariant: the parent releases a held lock only after the supervisor has exited. The lease can still expire or be
+revoked earlier.
 """
 
 import asyncio
@@ -42,9 +43,10 @@ class LockedCommand:
         self._is_running = False
 
     async def until_signalled(self, client: AsyncClient, work: Coroutine[Any, Any, int]) -> int:
-        """Return the exit status from `work`, which takes the lock and calls `run`.
+        """Run `work`, which takes the lock and calls `run`, and return a shell-style exit status.
 
-        A termination signal cancels `work`, unless it comes from the keyboard while the command is running.
+        A termination signal cancels `work`, unless it is a repeat within `REPEAT_SECONDS`, or comes from the keyboard
+        while the command is running.
         """
         task = asyncio.create_task(work)
         stops: list[int] = []
@@ -153,7 +155,7 @@ def _receiving_signals(receive: Callable[[int, bool], object]) -> Iterator[None]
     """Call `receive` on the loop with each termination signal and whether it came from the keyboard.
 
     Ignored signals stay ignored. The sender is known only on Linux, through `sigwaitinfo`, which requires the signals
-    to be blocked in all threads. Call this before starting any other thread.
+    to be blocked in all threads. The caller must enter this context before starting any other thread.
     """
     loop = asyncio.get_running_loop()
     stopping = (signal.SIGTERM, signal.SIGHUP, *supervisor.KEYBOARD)

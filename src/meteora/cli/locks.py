@@ -71,20 +71,22 @@ async def lock(
 ) -> int:
     """Run COMMAND while holding the lock NAME.
 
-    Waits until the lock is free. If the lock is lost or this process dies, COMMAND and its descendants receive SIGTERM,
-    followed shortly by SIGKILL. COMMAND gets a fencing token in METEORA_FENCE, which increases with each holder. The
-    exit status is that of COMMAND, or 1 if the wait times out or the lock is lost. Options must come before NAME.
+    Waits until the lock is free. If the lock is lost or this process dies, COMMAND and its descendants receive SIGTERM
+    if time remains, followed shortly by SIGKILL. COMMAND gets a fencing token in METEORA_FENCE, which increases with
+    each holder. The exit status is normally that of COMMAND, or 1 if the wait times out or the lock is lost. Options
+    must come before NAME.
 
-    COMMAND inherits the caller's terminal, open files and ignored signals. When it exits, the lock is released, and its
-    background jobs keep running.
+    COMMAND inherits the caller's terminal, open files and most ignored signals. When it exits, the lock is released,
+    and its background jobs keep running.
 
-    If this process receives SIGTERM, SIGHUP, SIGINT or SIGQUIT, or a signal kills COMMAND, all of COMMAND's processes
-    receive SIGTERM. The lock is held until they exit; a second signal kills them. A COMMAND that handles Ctrl-C keeps
-    the lock. Ctrl-Z also suspends lease renewal, so the lock can be lost after half of --ttl.
+    If this process receives SIGTERM, SIGHUP, SIGINT or SIGQUIT, or a signal kills COMMAND, COMMAND's processes normally
+    receive SIGTERM. The lock is held until they exit; a second signal kills them. Keyboard signals reach foreground
+    processes directly, and a COMMAND that handles Ctrl-C keeps the lock. Ctrl-Z also suspends lease renewal, so the
+    lock can be lost after half of --ttl.
 
-    Processes owned by other users, such as under sudo, are not signalled. If both this process and its supervisor
-    receive SIGKILL, only COMMAND itself is killed. A revoked lock passes to the next holder before the processes exit;
-    use METEORA_FENCE to guard against this.
+    Processes that you lack permission to signal, such as under sudo, keep running. If both this process and its
+    supervisor receive SIGKILL, only COMMAND itself is killed. A revoked lock can pass to the next holder before the
+    processes exit; use METEORA_FENCE to guard against this. These details apply to Linux.
     """
     if not command:
         raise click.UsageError("specify a command to run: meteora lock NAME COMMAND")

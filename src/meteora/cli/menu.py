@@ -26,7 +26,7 @@ _FOREIGN_COMMANDS: Final = {
     "--version": ("version",),
     "--help": ("help",),
 }
-"""Command names from etcdctl, redis-cli, consul, ZooKeeper and the shell, keyed by their Meteora equivalent."""
+"""Command names from other tools, such as etcdctl, redis-cli and the shell, keyed by their Meteora equivalent."""
 
 _WHOLE_SENTENCE: Final = 1_000
 """A summary length limit, in characters, high enough that no first sentence is truncated."""

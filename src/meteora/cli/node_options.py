@@ -28,7 +28,7 @@ _Function = TypeVar("_Function", bound=Callable[..., Any])
 CONFIG_VARIABLE: Final = "METEORA_CONFIG"
 
 _SERVICE_PORT: Final = re.compile(r"(tcp|udp|sctp)://\S+:\d+")
-"""Value format of the *_PORT variables that Kubernetes sets."""
+"""Format of the URLs in Kubernetes service link variables."""
 
 
 class _NodeOption(EnvironmentOption):
@@ -143,7 +143,7 @@ _CLIENT_VARIABLES: Final = {
     f"METEORA_{name}"
     for name in ("ENDPOINTS", "PREFER", "CACERT", "CERT", "KEY", "SERVER_NAME", "USER", "PASSWORD", "PASSWORD_FILE")
 }
-"""Variables that only client commands read."""
+"""Variables that configure clients."""
 
 _BUILD_VARIABLE: Final = "METEORA_COMPILE"
 """Variable that controls whether modules are compiled during installation."""

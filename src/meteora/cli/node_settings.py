@@ -1,7 +1,6 @@
 """Validation of node addresses and of combinations of settings.
 
-Each option has already been validated individually. The checks do no I/O, and raise a `ConfigurationError` that names
-the option.
+The checks run after the options have been parsed, and do no I/O.
 """
 
 import re
@@ -39,7 +38,7 @@ MIN_HEARTBEATS_PER_ELECTION: Final = 5
 
 
 def checked(config: NodeConfig) -> NodeConfig:
-    """Validate the settings and return them with normalized addresses, such as IPv6 hosts in brackets.
+    """Validate the settings and return them with normalized hosts and addresses. URLs are left unchanged.
 
     Raise `ConfigurationError` at the first problem.
     """
@@ -49,7 +48,7 @@ def checked(config: NodeConfig) -> NodeConfig:
 
 
 def problems_of(config: NodeConfig) -> list[str]:
-    """Return the error message of every failed check."""
+    """Return one error message for each validation step that fails."""
     problems: list[str] = []
     for step in _STEPS:
         try:

@@ -43,7 +43,7 @@ def reject_one_dash(context: click.Context, arguments: Sequence[str]) -> None:
 
 
 def _is_long(word: str, known: Iterable[str]) -> bool:
-    """Return whether a word is an etcd-style long option, not a short option with a value (`-d/x`, `-ddata`)."""
+    """Return whether a word looks like a long option, not a short option with a value (`-d/x`, `-ddata`)."""
     found = _ONE_DASH.match(word)
     if found is None:
         return False

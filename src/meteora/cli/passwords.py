@@ -1,6 +1,7 @@
 """Password input from a prompt, a file, stdin or the environment, but never from the command line.
 
-A password is one line, excluding the line ending and any byte order mark.
+From a file or stdin, the password is one line, excluding the line ending and any byte order mark. See `passwords_of`
+for a compatibility exception.
 """
 
 import codecs
@@ -28,7 +29,7 @@ _STANDARD_INPUT: Final = frozenset({"-", "/dev/stdin", "/dev/fd/0"})
 
 
 def password_of(username: str, file: Path | None) -> str:
-    """Return the password that a user logs in with: from a file, the environment, or the terminal."""
+    """Return the password that a user logs in with: from a file, the environment, the terminal, or stdin."""
     return passwords_of(username, file)[0]
 
 

@@ -40,7 +40,7 @@ def read_bytes(max_bytes: int) -> bytes:
 
 
 def read_line(max_bytes: int) -> bytes:
-    """Return the next line as UTF-8 without consuming later lines. Raise `ConfigurationError` on failure."""
+    """Return the next line as UTF-8 without consuming later lines. Raise `ConfigurationError` on a read error."""
     try:
         return _lines_of(standard_input(), max_bytes).read()
     except (OSError, UnicodeDecodeError) as error:

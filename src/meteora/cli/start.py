@@ -58,10 +58,10 @@ def start(context: click.Context, /, **_options: Any) -> int:
     """Run a node until SIGINT or SIGTERM.
 
     Without --peer-raft-address or --initial-cluster, a node with an empty data directory bootstraps a single-node
-    cluster. A node with existing data resumes from it.
+    cluster by default. A node with existing data resumes from it.
 
-    Each option can also be set by an environment variable, such as METEORA_RAFT_PORT, or in the --config TOML file, as
-    in raft-port = 7001. Options override variables, and variables override the file.
+    Each node setting can also come from an environment variable, such as METEORA_RAFT_PORT, or from the --config TOML
+    file, as in raft-port = 7001. Options override variables, and variables override the file.
 
     Sizes and durations accept units, as in --quota-bytes 16GiB or --auth-token-ttl-seconds 10m.
     """

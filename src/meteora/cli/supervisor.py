@@ -31,14 +31,14 @@ KEYBOARD: Final = (signal.SIGINT, signal.SIGQUIT)
 """Signals that a terminal sends to the whole process group."""
 
 CHECK_SECONDS: Final = 0.25
-"""Maximum seconds between clock checks. Poll timeouts do not advance while the machine is suspended."""
+"""Maximum poll timeout in seconds. It is short because poll timeouts do not advance while the machine is suspended."""
 
 _PR_SET_PDEATHSIG: Final = 1
 _PR_SET_CHILD_SUBREAPER: Final = 36
 
 
 def now() -> float:
-    """Return the time in seconds on a system-wide clock that keeps running during suspend."""
+    """Return the time in seconds on a system-wide clock. On Linux, it keeps running during suspend."""
     return time.clock_gettime(getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC))
 
 
@@ -54,7 +54,10 @@ def _prctl(option: int, value: int) -> None:
 
 
 def descendants(without: Collection[int] = ()) -> dict[int, list[bytes]]:
-    """Map each descendant's pid to its `stat` fields after the process name, with parents before children."""
+    """Map each descendant's pid to its `stat` fields after the process name, with parents before children.
+
+    Skip the children listed in `without` and their descendants. Without /proc, the result is empty.
+    """
     children: dict[int, list[tuple[int, list[bytes]]]] = {}
     with suppress(FileNotFoundError):
         for name in filter(str.isdigit, os.listdir("/proc")):  # noqa: PTH208  pathlib is slow to import

@@ -86,7 +86,7 @@ def user_add(client: "Client", name: str, new_password_file: Path | None, no_pas
 @click.argument("name", type=TEXT)
 @with_client
 def user_delete(client: "Client", name: str) -> int:
-    """Delete user NAME and invalidate its tokens immediately."""
+    """Delete user NAME and invalidate its tokens."""
     client.delete_user(name)
     write_line("OK")
     return SUCCESS
@@ -118,7 +118,7 @@ def user_get(client: "Client", name: str) -> int:
 @_NEW_PASSWORD
 @with_client
 def user_passwd(client: "Client", name: str, new_password_file: Path | None) -> int:
-    """Change the password of user NAME and invalidate its tokens immediately."""
+    """Change the password of user NAME and invalidate its tokens."""
     client.change_password(name, new_password(name, new_password_file))
     write_line("OK")
     return SUCCESS

@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 def watch(client: "Client", key: str, is_prefix: bool, after: int | None) -> int:
     """Print each change to KEY, until Ctrl-C.
 
-    Each line shows the revision, put or delete, the key and its value. Changes made while no node is reachable are
-    printed after reconnecting. The exit status is 1 if any of them have already been compacted.
+    Each line shows the revision, put or delete, the key and, for a put, its value. Changes made while no node is
+    reachable are printed after reconnecting. The exit status is 1 if any of them have already been compacted.
     """
     name = os.fsencode(key)
     with client.watch(None if is_prefix else name, prefix=name if is_prefix else None, after=after) as changes:

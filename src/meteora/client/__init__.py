@@ -1,8 +1,8 @@
 """The clients of a Meteora cluster: an asyncio client, and a blocking client for threads.
 
-Both connect to KV addresses only. `core` holds their shared logic, without I/O, and `net` holds the connections. `aio`
-implements the asyncio client's requests, and `_generated` is the blocking code generated from it. `recipes` implements
-watches, leases and locks for asyncio; the blocking client runs them in a background thread.
+Neither needs access to the Raft ports. `core` holds their shared logic, and `net` holds the connections. `aio`
+implements the asyncio client's requests, and `_generated` holds blocking code generated from the asyncio code.
+`recipes` implements watches, leases and locks for asyncio; the blocking client runs them in a background thread.
 """
 
 from meteora.client._generated.client import Client

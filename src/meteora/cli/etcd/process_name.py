@@ -16,7 +16,7 @@ _ARGUMENTS: Final = slice(45, 47)
 
 
 def show_as_etcd(arguments: Sequence[str]) -> None:
-    """Overwrite this process's command line, if /proc exposes its address. Python keeps its own copy."""
+    """Overwrite the command line if /proc exposes its address and the new one fits. Python keeps its own copy."""
     line = b"\x00".join(map(os.fsencode, ("etcd", *arguments)))
     with suppress(OSError, ValueError):
         begin, end = map(int, Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()[_ARGUMENTS])

@@ -1,7 +1,7 @@
 """etcd's flags from its three sources: the command line, the environment, and a YAML file.
 
-As in etcd, a file replaces the other two sources, and a flag must not be set both on the command line and in the
-environment. Most flags are treated as unset if their value is empty.
+As in etcd, a file replaces the other two sources. Without a file, a flag must not be set both on the command line and
+in the environment. Most flags are treated as unset if their value is empty.
 """
 
 from collections.abc import Mapping, Sequence
@@ -25,7 +25,7 @@ class Given(NamedTuple):
     """The flags that a user has set."""
 
     values: dict[str, str]
-    """Values keyed by flag name, without `experimental-`. Booleans are `true` or `false`."""
+    """Values keyed by flag name, without `experimental-`. Flags in `SWITCHES` are `true` or `false`."""
     warnings: list[str]
     file: Path | None = None
 
@@ -90,7 +90,7 @@ def _checked(flag: str, value: str, name: str) -> str:
 
 
 def _set(values: Mapping[str, str]) -> dict[str, str]:
-    """Return the non-empty flags. Raise `ConfigurationError` for an empty --auth-token (no logins in etcd)."""
+    """Return the non-empty flags. Raise `ConfigurationError` for an empty --auth-token."""
     if values.get("auth-token") == "":
         raise ConfigurationError("an empty --auth-token, which turns logins off, is not supported: leave the flag out")
     return {flag: value for flag, value in values.items() if value}

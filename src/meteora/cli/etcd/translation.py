@@ -52,12 +52,12 @@ class Translation(NamedTuple):
 
     given: dict[str, str]
     defaults: dict[str, str]
-    """etcd's defaults, used when neither etcd's flags nor Meteora's own configuration set a value."""
+    """Defaults for etcd compatibility, used when neither etcd's flags nor Meteora's configuration set a value."""
     warnings: list[str]
 
 
 def translate(flags: Flags) -> Translation:
-    """Return the settings for etcd's flags. Raise `ConfigurationError` for an invalid or unsupported flag."""
+    """Return the settings for etcd's flags. Raise `ConfigurationError` if a flag is refused or fails to parse."""
     _ensure_none_refused(flags)
     ignored = ", ".join(f"--{flag}" for flag in flags if flag in {*IGNORED, *REFUSED})
     warnings = [f"these etcd flags have no effect in Meteora: {ignored}"] if ignored else []
@@ -85,7 +85,7 @@ def with_etcd_flag_names(message: str) -> str:
 
 
 def migration_blockers(flags: Flags, environment: Mapping[str, str]) -> Iterator[str]:
-    """Yield a message, with a fix, for each setting that allows startup but loses data in an in-place migration."""
+    """Yield a message, with a fix, for each setting that is known to risk data loss in an in-place migration."""
     if flags.get("enable-v2") == "true":
         yield (
             "--enable-v2 is set, but Meteora has no v2 API and migrates no v2 keys: move those clients and keys to "
@@ -237,7 +237,7 @@ def _access(flags: Flags) -> _Settings:
 def _jwt_options(flags: Flags) -> dict[str, str]:
     """Return the JWT options in --auth-token, or an empty dict for simple tokens.
 
-    Raise `ConfigurationError` if the value is malformed or has no signing key.
+    Raise `ConfigurationError` for an unknown token type, or for JWT options that are malformed or have no signing key.
     """
     kind, *items = flags.get("auth-token", "simple").split(",")
     if kind == "simple":

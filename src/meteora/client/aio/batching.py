@@ -1,11 +1,11 @@
-"""Request batching for the asyncio client: concurrent plain gets, puts and deletes share one message.
+"""Request batching for the asyncio client's concurrent plain gets, puts and deletes.
 
 The batcher makes single attempts; `meteora.client.core.retry` handles retries. While the leader is responsive, a first
-attempt uses the fast path, which allocates no retry state. There is no timer: a batch is sent after the current event
-loop iteration. Rules:
+attempt normally uses the fast path, which allocates no retry state. There is no timer: an idle queue sends new requests
+after the current event loop iteration. Rules:
 
 - A batched request has the same result as an unbatched one. A single request is sent with its own RPC method.
-- While a batch is in flight, new requests queue behind it, so batches grow with the load.
+- While a batch is in flight, new requests queue behind it (see `MAX_IN_PROGRESS`), so batches grow with the load.
 - Only requests with the same endpoint and request type, and a similar timeout, share a queue. Reads don't wait for
   writes, serializable reads don't wait for a quorum, and no request waits for one with a much later deadline.
 - A queued attempt's timeout restarts when the node serves an earlier batch, up to the request's overall deadline.
@@ -44,29 +44,32 @@ MAX_OPERATIONS: Final = 1024
 """Maximum number of operations that a node accepts in one batch."""
 
 MAX_WRITES: Final = 250
-"""Maximum writes per batch. For retries, the cluster keeps the revisions of `MAX_IN_PROGRESS` such batches."""
+"""Maximum writes per batch. `MAX_IN_PROGRESS` such batches fit within the cluster's per-client limit on results kept
+for retries.
+"""
 
 OVERHEAD_BYTES: Final = 64
 """Upper bound on the bytes per request in addition to its key and value: tags, lengths and the request id."""
 
 MAX_DEADLINE_SPREAD_SECONDS: Final = 0.1
-"""Maximum difference in seconds between the deadlines in one batch. It is less than the margin by which a node normally
-responds before the deadline, so that callers get the node's error instead of a local timeout.
+"""Maximum seconds by which a deadline in a batch may exceed that of the first queued request. It is less than the
+margin by which a node normally responds before the deadline, so that callers get the node's error instead of a local
+timeout.
 """
 
 MAX_IN_PROGRESS: Final = 2
-"""Maximum batches in flight per queue. The second is sent only when full: a Raft round costs the same for a half-full
-batch as for a full one, so two alternating batches are slower than one.
+"""Maximum batches in flight per queue. The second is sent only when enough requests are queued to fill it: a Raft round
+costs about the same for a half-full batch as for a full one, so two alternating batches are slower than one.
 """
 
 MAX_IDLE_QUEUES: Final = 32
-"""Queue count at which creating a queue evicts all idle queues. Retry timeouts vary, and each needs its own queue."""
+"""Queue count at which creating a queue evicts all idle queues. Queues accumulate because retry timeouts vary."""
 
 BATCHING_DISABLED_SECONDS: Final = 60.0
-"""Seconds to disable batching for a node that does not support it. The node may be upgraded later."""
+"""Seconds for which a queue stops batching if its node does not support batches. The node may be upgraded later."""
 
 TOO_LATE: Final = Failure(AttemptOutcome.UNSERVED, "no answer in time to earlier requests")
-"""The failure of a request that timed out in the queue and was never sent."""
+"""The failure of a queued attempt that was not sent because too little of its timeout remained."""
 
 Request = tuple[bytes, bytes | None, kv_pb2.RequestId | None, "asyncio.Future[Any]", float, int]
 """Key, value (puts only), request id (writes only, unless the batch assigns it), future, deadline, size in bytes."""
@@ -83,7 +86,7 @@ class Unserved(NamedTuple):
     """The outcome of a batched request that was not served."""
 
     failure: Failure | None
-    """The failure; None if the request had no effect and must be sent unbatched."""
+    """The failure; None if the request had no effect and the caller must send it again."""
     name: RequestIdHandle | None = None
     """The request id that the batch assigned to a write. It remains outstanding."""
 
@@ -159,7 +162,7 @@ class Batch:
         self._finish()
 
     def fail(self, failure: Failure | None) -> None:
-        """Fail all pending requests. If `failure` is None, their callers send them unbatched."""
+        """Fail all pending requests. If `failure` is None, their callers send them again."""
         for place, request in enumerate(self.requests):
             if not request[_ANSWER].done():
                 request[_ANSWER].set_result(self._unserved(place, failure))
@@ -238,7 +241,7 @@ class _Queue:
         return answer
 
     def note_cancelled(self, answer: "asyncio.Future[Any]") -> None:
-        """Release the id of a cancelled request, and cancel the calls that no caller waits for."""
+        """Release any request id in a cancelled request's result, and cancel the calls that no caller waits for."""
         if not answer.cancelled() and answer.exception() is None:
             # The result arrived in the same loop iteration in which the task was cancelled.
             result = answer.result()
@@ -269,7 +272,7 @@ class _Queue:
                 self._send(Batch(self._calls, self._method, requests))
 
     def _take(self) -> list[Request]:
-        """Remove and return the requests that fit into the next message, and have about the same deadline."""
+        """Dequeue the next message's requests, limited by size and deadline, and drop the cancelled ones."""
         taken_bytes = count = 0
         last_deadline = _deadline_of(self._waiting[0]) + MAX_DEADLINE_SPREAD_SECONDS
         for _, _, _, _, deadline, size_bytes in self._waiting:
