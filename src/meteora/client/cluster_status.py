@@ -42,7 +42,7 @@ class NodeProgress:
     level: int
     """The feature level that all members support, as of the node's applied log; see docs/operations/upgrades.md."""
     differing: tuple[int, ...]
-    """Ids of members whose state has diverged from this node's. One side has applied the log incorrectly."""
+    """Ids of members whose state was found to differ from this node's."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -83,9 +83,7 @@ class ClusterStatus:
     older_members: str
     """Description of the members that prevent a higher feature level; empty if there are none."""
     alarms: tuple[str, ...]
-    """The messages of the active space alarms, each with its cause and remedy. The cluster rejects puts while an alarm
-    is active.
-    """
+    """The messages of the active space alarms. The cluster rejects ordinary puts while an alarm is active."""
     foreign_endpoints: tuple[str, ...] = ()
     """Descriptions of the configured or advertised endpoints that belong to another cluster."""
 

@@ -124,7 +124,7 @@ class Put:
     keep_lease: bool = False
     """Whether the key keeps its current lease. If True, the key must exist."""
     ttl_seconds: float | None = None
-    """The key's TTL in seconds. The key never expires early."""
+    """The key's TTL in seconds. If the transaction succeeds, the key does not expire early."""
 
     def __post_init__(self) -> None:
         if self.ttl_seconds is not None:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from meteora.client.entries import Entry
 
 NAMED_KEYS: Final = 20
-"""Maximum number of keys listed in an error message."""
+"""Maximum number of keys listed in an `UndoConflict` message."""
 
 
 class NotSupported(RequestError):

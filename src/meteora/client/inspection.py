@@ -65,7 +65,7 @@ class LaggingWatch:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Activity:
-    """The requests that a cluster served during a sampling period. Each table is sorted busiest first."""
+    """The requests that a cluster served during a sampling period. The load tables are sorted busiest first."""
 
     seconds: float
     total: Load
@@ -80,7 +80,7 @@ class Activity:
 
 
 def grouping_of(separator: bytes | str, depth: int, limit: int) -> pb.Grouping:
-    """Build a `Grouping` message. Raise `ConfigurationError` for invalid arguments."""
+    """Build a `Grouping` message. Raise `ConfigurationError` for an empty separator or a number below 1."""
     if not as_bytes(separator):
         raise ConfigurationError("separator is empty: expected the text that separates key segments")
     depth, limit = checked_limit("depth", depth), checked_limit("limit", limit)

@@ -1,4 +1,4 @@
-"""Coordination methods of the asyncio client. Each feature is implemented in its own module."""
+"""Coordination methods of the asyncio client."""
 
 from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager
@@ -34,7 +34,7 @@ class AsyncCoordination:
     _calls: AsyncCalls
 
     async def close(self) -> None:
-        """Close all connections. Requests in flight fail with an error that states whether they may be applied."""
+        """Close the client. Writes in flight fail with an error that states whether they may be applied."""
         await close_with_leases(self._calls)
 
     def watch(
@@ -63,8 +63,8 @@ class AsyncCoordination:
             async with client.lease(ttl_seconds=5) as lease:
                 await client.put("alive/host-3", "", lease=lease)
 
-        The lease expires if this process can't renew it for `ttl_seconds`. Before that happens, the client cancels the
-        block and raises `LeaseLost`.
+        The lease expires if this process can't renew it for `ttl_seconds`. Unless the event loop is stalled, the client
+        first cancels the block and raises `LeaseLost`.
         """
         return leasing(self._calls, ttl_seconds)
 
@@ -137,10 +137,10 @@ class AsyncCoordination:
             async with client.take("jobs/") as job:
                 await job.put("results/" + job.item.text, await work(job.item))
 
-        The job is deleted if the block exits normally. If the block raises, the job is retried with exponential
-        backoff, from 2 seconds to 5 minutes. After `max_attempts`, it moves to the dead-letter queue
-        `PREFIX.claims/#failed/`. A job is also a lock, so its writes are applied only while the claim is held. Raises
-        `TimeoutError` if no job is available within `wait_seconds`.
+        The job is deleted if the block exits normally, unless another writer has changed it. If the block raises, the
+        job is retried, normally with exponential backoff, from 2 seconds to 5 minutes. After `max_attempts`, it moves
+        to the dead-letter queue `PREFIX.claims/#failed/`. A job is also a lock, so its writes are applied only while
+        the claim is held. Raises `TimeoutError` if no job is available within `wait_seconds`.
         """
         return taking(self._calls, queue_prefix(prefix), ttl_seconds, wait_seconds, max_attempts)
 
@@ -155,8 +155,8 @@ class AsyncCoordination:
                 await lock.put("printer/last", "page 7")
 
         The lock's own `put`, `delete`, `update` and `transaction` are applied only while it is held. If this process
-        can't reach the cluster for `ttl_seconds`, another client can acquire the lock. Before that happens, the client
-        cancels the block and raises `LockLost`. Other clients can read `value` with `leader`.
+        can't reach the cluster for `ttl_seconds`, another client can acquire the lock. Unless the event loop is
+        stalled, the client first cancels the block and raises `LockLost`. Other clients can read `value` with `leader`.
 
         Entering the block waits until the lock is free, and raises `LockBusy` after `wait_seconds`. If no node
         responds, it can take `timeout_seconds` longer to fail. Locks are not reentrant: a task that already holds the

@@ -12,8 +12,8 @@ async def open_stream(
 ) -> BidiStream[RequestT, ReplyT] | Failure:
     """Make one attempt to open a stream. The node closes the stream if it has no leader.
 
-    This function neither logs in nor verifies the server on a new connection. A regular request to the endpoint does
-    both.
+    This function neither logs in nor verifies the server on a new connection. A unary etcd API request to the endpoint
+    does both.
     """
     etcd_id = calls.routes.etcd_id
     metadata = etcd_metadata(calls.login.etcd_token(calls.clock()) if etcd_id else "", needs_leader=True)

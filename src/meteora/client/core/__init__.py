@@ -1,1 +1,1 @@
-"""Logic shared by both clients, without I/O: retries, outcomes, routing, request ids and logins."""
+"""Logic shared by both clients, such as retries, outcomes, routing, request ids and logins."""

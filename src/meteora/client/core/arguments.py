@@ -55,7 +55,7 @@ def checked_limit(name: str, value: int | None) -> int:
 
 
 def checked_number(name: str, value: float) -> float:
-    """Return `value`. Raise `TypeError` if it is not a number, and `ConfigurationError` for NaN."""
+    """Return `value`. Raise `TypeError` unless it is an int or float, and `ConfigurationError` for NaN."""
     if not isinstance(value, int | float):
         raise TypeError(f"{name} is {value!r}: expected a number")
     if math.isnan(value):

@@ -1,14 +1,15 @@
 """Cluster selection, for a client whose endpoints may belong to several clusters.
 
-The client sends its cluster id with its requests, and nodes of other clusters reject them. The client selects a cluster
-before its first request, and again when a node of another cluster responds. This module does no I/O. Rules:
+The client sends its cluster id with most requests, so that nodes of other clusters can reject them. The client selects
+a cluster before the first such request, and again when a node of another cluster responds. This module does no I/O.
+Rules:
 
-- A cluster is alive if one of its nodes knows a leader, or a quorum of its voters responds. A busy node responds with
-  an error instead of its status: with auth, a node needs a leader to check an unknown token.
-- The client keeps its cluster while it is alive. Otherwise it switches if exactly one other cluster is alive, such as a
-  restored cluster.
+- A cluster is alive if one of its nodes knows a leader, or a quorum of its voters responds. A node counts as busy if it
+  responds with a retryable error instead of its status: with auth, a node needs a leader to check an unknown token.
+- The client keeps its cluster while it is alive. Otherwise it can switch if exactly one other cluster is alive, such as
+  a restored cluster.
 - A node that bootstrapped a cluster alone may be a member that lost its data. The client ignores it if another cluster
-  lists it, if a node is busy, or if members of the client's cluster don't respond.
+  lists it, if a node is busy, or if members of the client's multi-node cluster don't respond.
 - A timeout shorter than `STATUS_SECONDS` proves nothing, because the node may be slow. The client then keeps its
   cluster, and a new client selects a cluster only if most endpoints belong to it.
 """
@@ -23,7 +24,7 @@ from meteora.errors import NotApplied, Unauthenticated
 from meteora.pb.raft_pb2 import NodeStatusReply
 
 STATUS_SECONDS: Final = 1.0
-"""Status request timeout in seconds, after which a node counts as unreachable. A node serves its status locally."""
+"""Seconds without a status response after which cluster selection treats a node as unreachable."""
 
 _BUSY: Final = frozenset({AttemptOutcome.NOT_APPLIED, AttemptOutcome.OVERLOADED})
 

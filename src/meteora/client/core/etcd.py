@@ -4,7 +4,7 @@ Rules:
 
 - A server is etcd if it does not implement Meteora's status request, but serves etcd's `MemberList`.
 - etcd does not check a request's cluster id, and the server at an address can be replaced. So the client sends etcd API
-  requests, other than logins and status requests, on a connection only after a status request on that connection has
+  requests, other than logins and `MemberList`, on a connection only after a status request on that connection has
   verified the server.
 - The client uses only the configured endpoints. With default settings, every etcd server has the URL localhost:2379 and
   the same cluster id, so the client could not distinguish a member from an unrelated server.
@@ -25,7 +25,7 @@ METEORA: Final = 0
 """The `etcd_id` of a Meteora cluster. For an etcd cluster, `etcd_id` is the cluster id."""
 
 ANY_ETCD: Final = -1
-"""The `etcd_id` for status and login requests that are sent before the cluster id is known."""
+"""The `etcd_id` for probes and their logins, which accept any etcd cluster."""
 
 NEEDS_LEADER: Final[Header] = (b"hasleader", b"true")
 """A header that makes a member without a leader reject a request without processing it, or close a watch."""
@@ -70,7 +70,7 @@ TRANSLATIONS: Final[Mapping[str, Translation]] = {
 
 
 def needs_meteora(method: Method[Any, Any]) -> bool:
-    """Return whether etcd has no equivalent of this method."""
+    """Return whether this method is outside etcd's API and has no entry in `TRANSLATIONS`."""
     return not (method.is_etcds or method.path in TRANSLATIONS)
 
 

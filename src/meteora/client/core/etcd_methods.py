@@ -66,7 +66,7 @@ def _method(
 
 
 def _invalidates_own_condition(transaction: rpc_pb2.TxnRequest) -> bool:
-    """Return whether a transaction's writes make one of its own conditions permanently false.
+    """Return whether a transaction's writes are known to make one of its conditions permanently false.
 
     A condition that a key is absent does not qualify: it holds again if another client deletes the key.
     """

@@ -1,12 +1,12 @@
 """Shared leases for keys with a TTL. No I/O.
 
-A lease lasts slightly longer than its keys' TTL (see `lease_seconds`). It accepts more keys while its remaining time
-covers their TTL and a margin for latency.
+A lease lasts longer than its keys' TTL (see `lease_seconds`). It accepts more keys while its remaining time covers
+their TTL and a margin for latency.
 
 Rules:
 
-- A key never expires early: the client measures a lease's TTL from when it *sent* the grant request.
-- A lease belongs to one client in one process, has a bounded number of keys, and is never renewed.
+- To keep keys from expiring early, the client measures a lease's TTL from when it *sent* the grant request.
+- A lease belongs to one client in one process, is handed out at most `MAX_KEYS` times, and is never renewed.
 - Only keys with similar TTLs share a lease, because etcd restarts every lease's TTL after an election.
 """
 
@@ -18,7 +18,9 @@ from meteora.client.core.processes import PerProcess
 from meteora.pb.etcd import rpc_pb2
 
 MAX_KEYS: Final = 1_000
-"""Maximum puts per lease. Expiring more keys at once delays other writes, and with auth each put checks every key."""
+"""Maximum times that a lease is handed out for puts. Expiring many keys at once delays other writes, and with auth each
+put checks every key on its lease.
+"""
 
 STEPS: Final = 32
 """Divisor for TTL rounding. A TTL is rounded up to a multiple of a step, which is 1/64 to 1/32 of the TTL but at least

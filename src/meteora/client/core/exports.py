@@ -24,7 +24,7 @@ def included_leased(request: ExportReq, last: ExportPart) -> int | None:
 
 
 def warn_of_leased(keys: int | None) -> None:
-    """Log a warning that an export contains leased keys. `keys` is their count, or None if unknown."""
+    """Log a warning about leased keys in an export. `keys` is their count, or None if unknown."""
     _log.warning(
         "the export may have keys with a lease" if keys is None else "the export has keys with a lease",
         keys="unknown" if keys is None else keys,

@@ -1,6 +1,7 @@
 """A user's name and password, and the token from the last login.
 
-Rule: the client logs in only when a node requires it. When a token is rejected, requests at one node share one login.
+Rule: the client logs in only after a node rejects a request as unauthenticated. Concurrent requests at that node share
+a successful login.
 """
 
 from dataclasses import replace
@@ -19,7 +20,7 @@ DISABLED_SECONDS: Final = 5.0
 """Seconds to omit the invalid token after etcd reports that auth is disabled. etcd 3.5.1 would still reject it."""
 
 NO_LOGIN: Final = "can't log in: "
-"""The prefix of the failure reason when a node could not serve a login."""
+"""The prefix of the failure reason when a login's outcome is `UNKNOWN` or `NOT_APPLIED`."""
 
 
 class Login:

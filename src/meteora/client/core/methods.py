@@ -1,4 +1,4 @@
-"""The RPC methods that a client calls, with their paths and message types."""
+"""Meteora's RPC methods, with their paths and message types. `etcd_methods` defines more methods."""
 
 from collections.abc import Callable
 from dataclasses import dataclass, replace
@@ -13,9 +13,7 @@ RequestT = TypeVar("RequestT", bound=Message)
 ReplyT = TypeVar("ReplyT", bound=Message)
 
 MAX_BATCH_BYTES: Final = 64 * 1024
-"""Maximum bytes of operations per batch. Every node accepts this size regardless of --max-request-bytes, and at this
-size the per-call overhead is small.
-"""
+"""Size limit in bytes for a batch of several operations. At this size, the per-call overhead is small."""
 
 MemberReply = (
     kv_pb2.GetReply
@@ -47,17 +45,19 @@ class Method(Generic[RequestT, ReplyT]):
     is_read: bool = False
     """Whether the method is a read that goes to the preferred endpoints first."""
     needs_quorum: bool = True
-    """Whether a node needs a quorum to serve the method."""
+    """Whether to treat the method as needing a quorum, in error advice and in etcd's `hasleader` header."""
     operation: str = ""
     """The method's field name in `kv_pb2.Operation`; empty if it can't be batched."""
     needs_revisions: bool = False
-    """Whether the method requires revisions. The client gets no member list or leader from its responses."""
+    """Whether the method requires revisions. If so, `Attempts.is_answered` reads no members or leader from its
+    responses.
+    """
     is_etcds: bool = False
     """Whether the method belongs to etcd's API."""
     is_idempotent: Callable[[RequestT], bool] | None = None
     """A predicate for whether a write is safe to retry on etcd, which ignores request ids; None if it never is."""
     sends_cluster_id: bool = True
-    """Whether requests carry the cluster id. False for requests that may precede cluster selection."""
+    """Whether requests carry the selected cluster's id. If False, they don't require cluster selection."""
     metadata: tuple[tuple[bytes, bytes], ...] = ()
     """Extra metadata sent with each call."""
 

@@ -32,7 +32,10 @@ def checked_revision(name: str, revision: int, *, first: int = 1) -> int:
 
 
 def past_time(at: Time, now: datetime) -> datetime:
-    """Convert `at` to a UTC datetime. Raise `ConfigurationError` if it is malformed, ambiguous, or in the future."""
+    """Convert `at` to a UTC datetime.
+
+    Raise `ConfigurationError` if it is malformed, ambiguous, or more than `CLOCK_ERROR` in the future.
+    """
     if not isinstance(at, Time):
         raise TypeError(f"the time is {at!r}: expected a datetime, a timedelta, or text such as '15m ago'")
     try:

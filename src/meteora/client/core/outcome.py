@@ -71,7 +71,7 @@ class Failure:
 
     @property
     def is_unresponsive(self) -> bool:
-        """Whether the node might have responded with a longer timeout."""
+        """Whether the attempt timed out or has an unknown outcome."""
         return self.outcome is AttemptOutcome.UNKNOWN or self.is_timeout
 
 
@@ -92,7 +92,7 @@ _DENIALS: Final[Mapping[StatusCode, type[RequestError]]] = {
 """Authentication and permission errors. Without outcome metadata, they may come from a proxy."""
 
 _ETCD: Final = "etcdserver: "
-"""The prefix of etcd's error messages."""
+"""The prefix of most etcd error messages."""
 
 _COMPACTED: Final = f"{_ETCD}mvcc: required revision has been compacted"
 
@@ -178,7 +178,7 @@ def failure_of_status(code: StatusCode, details: str, outcome: str | None) -> Fa
 
 
 def _refusal(code: StatusCode, details: str, outcome: str | None) -> type[RequestError] | None:
-    """Return the exception type for a recognized permanent rejection, or None for any other status."""
+    """Return the exception type for a recognized rejection, or None for any other status."""
     if details in _OF_ETCD:
         return _OF_ETCD[details]
     if code in _REFUSALS:

@@ -1,8 +1,8 @@
 """Precision of time-to-revision lookups, and its effect on undo plans.
 
-At most once a second, the cluster records a mark: a timestamp for its latest revision. It downsamples old marks (see
-`meteora.state.timeline`). A lookup selects the last mark before the requested time. Revisions between that mark and the
-next may also have been written before the requested time.
+About once a second during writes, the cluster records a mark: a timestamp for its latest revision. It downsamples old
+marks (see `meteora.state.timeline`). A lookup selects the last mark before the requested time. Revisions between that
+mark and the next may also have been written before the requested time.
 """
 
 from datetime import UTC, datetime
@@ -15,14 +15,14 @@ TOLERANCE_MS: Final = 2_000
 """Tolerance in milliseconds. A lookup counts as certain if it can miss only writes this close to the requested time."""
 
 MARK_MS: Final = 1_000
-"""Maximum milliseconds until the cluster records a timestamp for a write, while it has a leader."""
+"""Milliseconds within which a cluster with a leader is assumed to record a timestamp for a write."""
 
 SAME_MARK_MS: Final = MARK_MS // 2
 """Milliseconds by which two reads of a revision's timestamp may differ, due to clock drift correction."""
 
 THINNED_SHARE: Final = 0.002
-"""Maximum width of a downsampling bucket relative to its age. Widths are powers of two, and each bucket keeps one
-timestamp.
+"""Assumed maximum width of a downsampling bucket relative to its age. Widths are powers of two, and each bucket keeps
+one timestamp.
 """
 
 
@@ -61,7 +61,7 @@ class Match(NamedTuple):
 def match_of(
     unix_ms: float, before: tuple[int, int], after: tuple[int, int], read_ms: float, outage_ms: float = 0
 ) -> Match:
-    """Return the revisions that may have been current at `unix_ms`.
+    """Return the revisions that may have been current at `unix_ms`, within `TOLERANCE_MS`.
 
     `before` and `after` are the recorded (revision, timestamp) pairs around that time, and `read_ms` is when they were
     read. An outage may have delayed the timestamp in `after` by `outage_ms`.
@@ -75,7 +75,7 @@ def match_of(
 
 
 def _thinning_delay_ms(age_ms: float) -> int:
-    """Return the maximum delay in milliseconds that downsampling adds to a timestamp of this age.
+    """Estimate the maximum delay in milliseconds that downsampling adds to a timestamp of this age.
 
     The bound is two buckets, because a new leader's clock can move a timestamp into the next bucket. It is 0 if the
     buckets are no wider than `MARK_MS`.

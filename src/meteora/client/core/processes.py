@@ -1,8 +1,8 @@
 """Fork-safe per-process state.
 
-Rule: a child never uses its parent's connections, locks or counters. A lock may be held by a thread that does not exist
-in the child, and a write to an inherited connection could land in the middle of the parent's frame. A child also never
-closes an inherited file descriptor: a daemon closes them all, and its own files then reuse their numbers.
+Rule: a child must not use its parent's connections, locks or counters. A lock may be held by a thread that does not
+exist in the child, and a write to an inherited connection could land in the middle of the parent's frame. A child also
+must not close an inherited file descriptor: a daemon closes them all, and its own files then reuse their numbers.
 """
 
 import os
@@ -17,7 +17,7 @@ FORKED: Final = "it belongs to the process that forked this one"
 """The reason reported when a child process uses its parent's lease or lock."""
 
 _forks = 0
-"""Number of forks between the original process and this process."""
+"""Number of forks between the original process and this process, counting those that ran Python's fork hooks."""
 
 
 def _count_fork() -> None:

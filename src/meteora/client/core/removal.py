@@ -1,7 +1,7 @@
 """Member removal that is safe to retry.
 
-Rule: after an attempt with an unknown outcome, a retry removes only the original instance. Another node may have joined
-with the same id between the attempts.
+Rule: after an attempt with an unknown outcome, a retry removes only the original instance, if that instance is known.
+Another node may have joined with the same id between the attempts.
 """
 
 from meteora.pb import common_pb2, raft_pb2
@@ -28,6 +28,6 @@ class Removal:
         )
 
     def has_removed(self, reply: raft_pb2.ChangeReply) -> bool:
-        """Return whether the member was removed during this call, given the reply to the last attempt."""
+        """Return whether this call is presumed to have removed the member, given the last reply."""
         # If a retry finds no member, assume that an earlier attempt removed it.
         return reply.state == common_pb2.OK or (self._is_retried and self._member is not None)

@@ -1,10 +1,10 @@
 """Request ids, which make write retries safe: the cluster applies each id at most once.
 
-A sequence number is outstanding until its write completes. Every write carries the lowest outstanding number, so that
-the cluster can discard older ids. Thread-safe.
+A sequence number is outstanding until its write completes. Every request id carries the lowest outstanding number, so
+that the cluster can discard older ids. Thread-safe.
 
-Invariant: no two processes allocate ids from the same series, because the cluster would drop the second write with an
-id as a duplicate. Each series has a random client id. The client starts a new series when:
+Invariant: two processes must not allocate ids from the same series, because the cluster would drop the second write
+with an id as a duplicate. Each series has a random client id. The client starts a new series when:
 
 - the process forks (in the child);
 - a connection is lost, which happens at least once if a process is checkpointed and restored twice;

@@ -1,4 +1,4 @@
-"""The marker for writes that a full store still accepts, because they help to free space. No I/O."""
+"""The marker for writes that may use a full store's reserved space. No I/O."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager

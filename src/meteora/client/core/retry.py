@@ -1,22 +1,23 @@
 """The retry policy: whether, where and when to retry a request, and which error to raise in the end.
 
-Time and randomness are passed in; this module does no I/O. Rules:
+Time and randomness are passed in; this module does no I/O. Rules for unary requests:
 
-- All attempts share one deadline. The remaining time is split equally among the endpoints not yet tried in this round,
-  so a hung node leaves time to try another.
+- All attempts share one deadline. The remaining time is normally split equally among the endpoints not yet tried in
+  this round, so a hung node leaves time to try another.
 - A slow transfer extends its attempt up to that deadline, because another node would have to restart the transfer.
   Lease renewals are not extended.
 - After a load balancer has failed, attempts at unresponsive members reserve time for the next round, because a firewall
   may block all members.
 - An attempt at a previously failed endpoint reserves time for the nodes that responded: they may soon elect a leader.
-- Each endpoint is tried once per round. Between rounds, and after an overload error, the client backs off
+- Each endpoint is normally tried once per round. Between rounds, and after an overload error, the client backs off
   exponentially, with jitter so that clients that failed together don't retry together.
 - A write goes only to an endpoint that has responded before; the client first probes any other endpoint with a status
-  request. So a node that was never reached can't cause an unknown outcome, and the first write goes to the leader.
+  request. So a node that was never reached can't cause an unknown outcome, and the first write can go to the leader.
 - Requests that require revisions also probe first, because the status shows whether the cluster supports them.
-- Other reads probe until a cluster is selected, and at a previously failed endpoint, to verify the cluster id.
-- If a node of another cluster rejects a request, the client probes it immediately. It may belong to the restored
-  cluster, and the other endpoints could use up the timeout.
+- Other reads that carry the cluster id probe until a cluster is selected, and at a previously failed endpoint, to
+  verify the cluster id.
+- The first time a node of another cluster rejects a request, the client probes that node immediately. It may belong to
+  the restored cluster, and the other endpoints could use up the timeout.
 - Once a write's outcome is unknown, it stays unknown until an attempt succeeds.
 - A write that may have been applied is retried only if all its attempts go to Meteora, which deduplicates by request
   id, or if it is idempotent. If the conditions of a transaction without an id then fail, its first attempt may be the
@@ -52,8 +53,8 @@ from meteora.pb.etcd import rpc_pb2
 from meteora.rpc.client.call import STILL_ARRIVING
 
 MIN_ATTEMPT_SECONDS: Final = 0.1
-"""Minimum attempt timeout in seconds, unless the request's own timeout is shorter. A retry also requires this much
-remaining time. A busy node needs a chance to respond, because a write that times out has an unknown outcome.
+"""Minimum timeout in seconds for a planned attempt, unless the request has less time left. A retry also requires this
+much remaining time. A busy node needs a chance to respond, because a write that times out has an unknown outcome.
 """
 
 FIRST_PAUSE_SECONDS: Final = 0.05
@@ -173,14 +174,14 @@ class Attempts:
         """Whether a write with an unknown outcome involves etcd, which ignores request ids."""
         self._is_overloaded = False
         self._is_reached = False
-        """Whether any node received the request or responded to a probe."""
+        """Whether a probe succeeded, or an attempt failed with an outcome other than `UNSERVED`."""
         self._reasons: dict[str, str] = {}
         self._causes: dict[str, str] = {}
         """Each endpoint's last failure reason since its last successful probe, excluding timeouts and `UNVERIFIED`."""
         self._unusable: set[str] = set()
         """Endpoints whose last failure was permanent."""
         self._unable: set[str] = set()
-        """Endpoints that were reached but could not serve the request."""
+        """Endpoints at which an attempt failed with `NOT_APPLIED`."""
 
     def _has_balancer_failed(self) -> bool:
         """Return whether this round has tried all configured endpoints, and one of them is not a member's address."""
@@ -256,7 +257,7 @@ class Attempts:
         return pause_seconds(self._pauses - 1, self._chance())
 
     def survey_seconds(self, attempt_end_seconds: float, now_seconds: float) -> float:
-        """Return the timeout for probing other endpoints. Near the deadline, use only the rest of this attempt."""
+        """Return the timeout for probing other endpoints: `STATUS_SECONDS`, or possibly less near the deadline."""
         if self._deadline_seconds - now_seconds >= STATUS_SECONDS + 2 * MIN_ATTEMPT_SECONDS:
             return STATUS_SECONDS
         return min(max(attempt_end_seconds - now_seconds, MIN_ATTEMPT_SECONDS), STATUS_SECONDS)

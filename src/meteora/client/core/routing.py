@@ -2,10 +2,10 @@
 
 The current time is passed in. Rules:
 
-- The leader comes first, because it does not have to forward requests. It is followed by the endpoint that responded
-  last, the configured endpoints, and the other members. For reads, the preferred endpoints precede all of these.
-- Recently failed endpoints come last, but are never omitted: they may be the only ones left.
-- Configured endpoints are never dropped. The member list comes from the latest reply.
+- The leader comes first, because it does not have to forward requests. It is followed by the endpoint that last sent a
+  member list, the configured endpoints, and the other members. For reads, the preferred endpoints precede all of these.
+- Endpoints recently passed to `distrust` come last, but are never omitted: they may be the only ones left.
+- Configured endpoints are never dropped. The member list comes from the latest reply that had a usable one.
 
 Threads can share `Routes` without a lock: a reply replaces the whole view, and any thread's view is valid.
 """
@@ -22,7 +22,7 @@ and short enough that the client finds a restarted leader.
 """
 
 STALE_SECONDS: Final = 10.0
-"""Seconds after which the client refreshes the member list, if its replies don't include one."""
+"""Seconds after which a Meteora cluster's member list is due for a refresh. Some replies don't include the list."""
 
 
 class _View(NamedTuple):
@@ -51,11 +51,11 @@ class Routes:
         self.etcd_id = 0
         """The cluster id if the cluster runs etcd, otherwise 0."""
         self.level = 0
-        """The highest feature level that a node of the cluster has reported."""
+        """The highest feature level that a probe of the cluster has returned."""
         self.min_lease_seconds = 0
         """The minimum lease TTL that a node last reported; 0 if that node can't grant a lease as part of a write."""
         self.refreshed_at = -inf
-        """The time of the last successful probe or attempted member list refresh."""
+        """The time of the last successful probe of a Meteora node, or of the last attempt to refresh the members."""
         self._term = 0
         self._failed_at_seconds: dict[str, float] = {}
         self._answering: set[str] = set()
@@ -96,7 +96,7 @@ class Routes:
         return leader if leader in self._answering else None
 
     def answering_reader(self, now_seconds: float) -> str | None:
-        """Return the first endpoint for reads if it is known to be responsive, otherwise None."""
+        """Return the first endpoint for reads (by default the leader) if known to be responsive, or None."""
         if not self.preferred:
             return self.answering_leader
         first = self.order(now_seconds, is_read=True)[0]

@@ -1,7 +1,7 @@
 """The asyncio client's connection pool. `blocking_pool` is the equivalent for threads.
 
 Each event loop has its own connections, so a client works across successive `asyncio.run` calls. Connections close when
-their loop shuts down, even if the application does not close the client.
+`asyncio.run` shuts down their loop, even if the application does not close the client.
 """
 
 import asyncio
@@ -60,7 +60,7 @@ _Tasks = dict[asyncio.Task[Any], None]
 """Tasks in start order, so that simulations cancel them deterministically."""
 
 Dial = asyncio.Task[NodeConnection | Exception]
-"""A connection attempt. It returns errors instead of raising them, because there may be no caller left."""
+"""A connection attempt. It returns connection errors instead of raising them, because there may be no caller left."""
 
 
 class _Links:
@@ -124,14 +124,14 @@ class _Links:
                 await asyncio.wait([check])
 
     def abort(self) -> None:
-        """Abort all connections."""
+        """Abort the connections in `open`."""
         connections = [connection for each in self.open.values() for connection in each]
         self.open.clear()
         for connection in connections:
             connection.abort()
 
     async def close(self) -> None:
-        """Cancel the tasks and close the connections."""
+        """Cancel the tasks, except cleanup tasks, and close the connections."""
         await self._end_tasks()
         await _cancel(self.dialling)
         connections = [connection for each in self.open.values() for connection in each]
@@ -143,7 +143,7 @@ class _Links:
 
 
 class AsyncPool(AsyncSender[NodeConnection]):
-    """A pool with one lazily opened connection per endpoint, and more when a connection reaches its stream limit."""
+    """A pool that opens connections on demand, per endpoint and event loop. Calls share a connection."""
 
     interruption = asyncio.CancelledError
     """The exception that an application timeout raises in a call."""

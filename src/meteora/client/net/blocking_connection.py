@@ -6,11 +6,11 @@ CPU.
 
 Invariants:
 
-- After construction, only `_do` modifies the connection and TLS state. It runs in one thread at a time, and never waits
-  for I/O.
+- After construction, only `_do` sends or receives data and changes the HTTP/2 and TLS protocol state. It runs in one
+  thread at a time, and never waits for I/O.
 - A signal handler can interrupt a thread anywhere. If a handler raises within `_do`, the state may be inconsistent, so
   the connection is closed. A handler that uses the same client sees `is_interrupted`, and uses another connection.
-- No thread relies on the reader for longer than `READER_TIMEOUT_SECONDS`.
+- A thread sleeps for at most `READER_TIMEOUT_SECONDS` at a time. If it was not woken, it checks the socket itself.
 """
 
 import asyncio
@@ -338,7 +338,7 @@ class BlockingConnection:
         return None
 
     def call(self, headers: bytes, message: bytes, timeout_seconds: float, spare_seconds: float) -> bytes | CallFailed:
-        """Send a message and return the reply. Raise `StreamEnded` if the connection accepts no more calls."""
+        """Send a message and return the reply or failure. Raise `StreamEnded` if the call can't start."""
         check_seconds = end_seconds = monotonic() + timeout_seconds
         caller = Caller()
         call = self._do(partial(_begin, caller, partial(self._http2.begin_call, headers, message, spare_seconds)))
