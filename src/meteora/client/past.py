@@ -16,7 +16,7 @@ class PastChange(Change):
     """A historical change to a key."""
 
     time: datetime | None
-    """The approximate time of the change, never earlier than the actual time; None if it was not recorded."""
+    """The approximate time of the change; None if it is unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,11 +25,12 @@ class UndoStep:
 
     key: str
     action: UndoAction
-    """The planned action. `create`, `revert` and `delete` restore the key's earlier state. The other two skip the key:
-    `leased` if it has a lease now or had one at the target revision, and `changed` if a later revision modified it.
+    """The planned action. `create`, `revert` and `delete` restore the key's earlier state. The other two skip the key.
+    `leased` means that it has a lease, or had one at the target revision. `changed` means that the plan reverts a
+    single revision, and a later revision modified the key.
     """
     value_bytes: int
-    """Size of the restored value in bytes."""
+    """Size of the restored value in bytes; 0 if the step restores no value."""
 
 
 @dataclass(frozen=True, slots=True)

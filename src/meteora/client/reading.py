@@ -7,7 +7,7 @@ from meteora.pb import common_pb2, kv_pb2
 
 @dataclass(frozen=True, slots=True)
 class SerializableRead:
-    """The value of a key on one node, with a bound on its staleness."""
+    """The value of a key on one node, with a bound on its staleness if one is known."""
 
     value: bytes | None
     """The value; None if the key did not exist."""
@@ -15,7 +15,7 @@ class SerializableRead:
     """A lower bound on the node's applied index at the time of the read; 0 from etcd."""
     staleness_seconds: float | None
     """Maximum staleness in seconds: the read reflects every write acknowledged more than this long before the response.
-    None if unknown, because the server is etcd or has not caught up with a leader since it started.
+    None if unknown, for example because the server is etcd or has just started.
     """
 
 

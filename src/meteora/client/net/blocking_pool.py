@@ -33,7 +33,7 @@ from meteora.rpc.wire.status import CallFailed
 
 
 class _Dial:
-    """A connection attempt that runs in its own thread."""
+    """A connection attempt, started with `in_thread`."""
 
     def __init__(self, connect: Callable[[], BlockingConnection], owner: object) -> None:
         self.begun_seconds = monotonic()
@@ -65,10 +65,10 @@ class _Links:
 
 
 class BlockingPool(Sender[BlockingConnection]):
-    """A pool with one lazily opened connection per endpoint, and more when a connection reaches its stream limit."""
+    """A pool of lazily opened connections. It opens another to an endpoint if none there can accept a call."""
 
     interruption = BaseException
-    """The exception that an application timeout raises in a call, from a signal handler or gevent."""
+    """The base class of exceptions that a signal handler or a gevent timeout can raise in a call."""
 
     def __init__(
         self, target: Target, login: Login, on_lost: Callable[[], object], cluster_id: Callable[[], int] = lambda: 0
@@ -112,7 +112,7 @@ class BlockingPool(Sender[BlockingConnection]):
     def stream(
         self, endpoint: str, method: Method[RequestT, ReplyT], request: RequestT
     ) -> Generator[ReplyT | Failure, None, None]:
-        """Yield the replies to one attempt as they arrive. The last one is the failure, if there is one."""
+        """Yield the replies to one attempt as they arrive. Yield a `Failure` if the attempt fails."""
         connection = self._connection(endpoint, monotonic() + 2 * DIAL_SECONDS)
         if isinstance(connection, Failure):
             yield connection
@@ -142,7 +142,7 @@ class BlockingPool(Sender[BlockingConnection]):
         return {key: attempt.result() for key, attempt in attempts.items()}
 
     def close(self) -> None:
-        """Close all connections, and wait briefly for the pool's threads. Idempotent."""
+        """Close the pooled connections, and wait briefly for the pool's threads. Idempotent."""
         self._is_closed = True
         links = self._links.get()
         links.closed.set()
@@ -195,7 +195,7 @@ class BlockingPool(Sender[BlockingConnection]):
             return dial
 
     def _open(self, links: _Links, endpoint: str) -> BlockingConnection:
-        """Connect, or raise `OSError`. Retry once after a TLS error if the TLS files changed. Runs in a dial thread."""
+        """Connect, or raise `OSError`. Retry once after a TLS error if the TLS files changed."""
         tls = self._target.tls
         if tls is None:
             return self._connect(links, endpoint, None)

@@ -27,10 +27,10 @@ timeout. A ping queued behind uploads also gets their transfer time.
 """
 
 STALL_SECONDS: Final = 1.0
-"""Seconds without data after which a response counts as stalled. TCP can retransmit a packet twice in this time."""
+"""Seconds without data after which a response counts as stalled. This leaves time for TCP retransmissions."""
 
 RECHECK_SECONDS: Final = 0.25
-"""Seconds between checks of an overdue call during a transfer."""
+"""Longest scheduled interval in seconds between checks of an overdue call."""
 
 CONNECTION_WINDOW_BYTES: Final = 1 << 30
 """The connection's flow-control window in bytes. It is large because the application may read any number of streams
@@ -76,7 +76,7 @@ class NodeConnection(ClientConnection):
         super().__init__(scheme, loop)
         self._decoder = CachingDecoder()
         self.last_received_seconds = monotonic()
-        """Monotonic time at which data last arrived."""
+        """Monotonic time at which data last arrived; initially the creation time."""
         self.ready: asyncio.Future[None] = self.loop.create_future()
         """A future that completes when the HTTP/2 handshake finishes or the connection closes."""
         self.why_lost: OSError | str = "the node has closed the connection"
@@ -90,11 +90,11 @@ class NodeConnection(ClientConnection):
         self._health_check: ClientCall | None = None
         self._uploads = Uploads()
         self._pinged_seconds = self.last_received_seconds
-        """Time of the ping that was sent ahead of the uploads."""
+        """Time of the last ping that was sent ahead of an upload; initially the creation time."""
         self._unary: dict[ClientCall, float] = {}
         """Active unary calls, with the extra seconds allowed for their uploads."""
         self._in_transit: dict[int, tuple[ClientCall, float]] = {}
-        """Calls with extra upload time whose arrival is unconfirmed, with their start times, by stream id."""
+        """A map from stream id to call and start time, for unacknowledged uploads that have an extended timeout."""
         self._receipts: dict[ClientCall, ClientCall] = {}
         """Health checks sent after uploads to etcd to confirm their arrival, by call."""
 
@@ -126,7 +126,7 @@ class NodeConnection(ClientConnection):
         return call
 
     def _ping_behind(self, call: ClientCall) -> None:
-        """Send a ping or health check after an upload. Its response confirms that the upload has arrived."""
+        """Send a ping or health check after an upload, if possible. Its response confirms that the upload arrived."""
         if call.is_over:
             return
         if not self._etcd_id:

@@ -1,7 +1,6 @@
-"""Socket dialing: resolve a host name with getaddrinfo, and try all its addresses as in RFC 8305.
+"""Socket dialing: resolve a host name with getaddrinfo, and race its addresses as in RFC 8305.
 
-Both clients resolve and connect in a separate thread. getaddrinfo can take 30 seconds, and must not block an event loop
-or overrun a deadline. The thread exits soon after the lookup.
+Both clients resolve and connect through `in_thread`, because getaddrinfo can block for a long time.
 """
 
 # Python would import this module on the first name lookup. A child forked during that import would deadlock.
@@ -57,7 +56,10 @@ def pauses_for_threads(owner: object) -> Iterator[float]:
 
 
 def in_thread(work: Callable[[], T], give_back: Callable[[T], object], owner: object = None) -> Future[T]:
-    """Run `work` in a new thread. If the returned future is cancelled, pass the result to `give_back` for cleanup."""
+    """Run `work` in a new thread, or inline if no thread can be started.
+
+    If the returned future is cancelled, pass the result to `give_back` for cleanup.
+    """
     future: Future[T] = Future()
 
     def run() -> None:

@@ -1,7 +1,6 @@
-"""Human-readable reasons for connection failures.
+"""Human-readable reasons for connection failures and oversized requests.
 
-Each named phrase corresponds to a command-line option, which the CLI adds to the message. The phrases omit the options
-because they don't apply to library users.
+The public constants are phrases that the CLI recognizes, so that it can add the relevant options to a message.
 """
 
 import ssl

@@ -1,7 +1,6 @@
 """Tracking of large in-flight requests on one connection, and the extra time that they may need. No I/O.
 
-Socket buffers hide an upload's progress. So an upload gets the time that the slowest supported link needs to transfer
-it and the uploads ahead of it.
+Socket buffers hide an upload's progress, so the extra time is estimated from the bytes in flight, assuming a slow link.
 """
 
 from typing import Final
@@ -23,7 +22,7 @@ class Uploads:
         self._total_bytes = 0
 
     def seconds(self, more_bytes: int = 0) -> float:
-        """Return the extra seconds needed for all uploads plus `more_bytes`."""
+        """Return the extra seconds to allow for all uploads plus `more_bytes`; 0 below `MIN_BACKLOG_BYTES`."""
         total_bytes = self._total_bytes + more_bytes
         return transfer_seconds(total_bytes) if total_bytes >= MIN_BACKLOG_BYTES else 0.0
 

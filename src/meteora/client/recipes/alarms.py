@@ -19,7 +19,7 @@ class Alarms:
         self._timer: asyncio.TimerHandle | None = None
 
     def set(self, callback: Callable[[], object], deadline: float, clock: Callable[[], float]) -> None:
-        """Schedule `callback` to run once, up to `CHECK_SECONDS` before `deadline`, replacing its old deadline."""
+        """Set or replace the deadline at which `callback` runs once. It may run up to `CHECK_SECONDS` early."""
         self._deadlines[callback] = deadline
         if self._timer is None:
             self._timer = asyncio.get_running_loop().call_later(CHECK_SECONDS, self._check, clock)

@@ -1,9 +1,9 @@
-"""Ephemeral keys that exist as long as their process does, such as service registry entries.
+"""Ephemeral keys that a process keeps alive during a `with` block, such as service registry entries.
 
-A background task maintains the key and never interrupts the `with` block. It puts the key again:
+A background task maintains the key and never interrupts the block. It puts the key again:
 
 - with a new lease, if the lease was lost;
-- if another client deleted the key, or overwrote it without a lease so that it would outlive this process.
+- if its watch reports that the key was deleted, or overwritten without a lease.
 """
 
 import asyncio
@@ -79,7 +79,7 @@ class _Keeper(AsyncAnnouncement):
                     await self._calls.pool.pause(RETRY_SECONDS if isinstance(error, TRANSIENT) else REFUSED_SECONDS)
 
     async def _keep_with(self, lease: HeldLease) -> None:
-        """Keep the key attached to `lease` until the lease is lost."""
+        """Put the key with `lease`, and again whenever the watch reports it as deleted or without a lease."""
         self._lease = lease
         revision = await self._put(lease)
         self._is_put.set()

@@ -5,9 +5,9 @@ Rules:
 - The attempt count and the backoff are written only if no other writer has changed the job's key. A count or backoff
   that is older than the key is therefore obsolete.
 - With `max_attempts`, an attempt is counted before its `with` block runs, because the job may crash the process. The
-  count is rolled back if the block never starts.
-- A backoff is an extra key in the job's lock queue, with a lease that is never renewed. It needs no clock, and workers
-  of release 0.4.0 honor it too.
+  client tries to roll back the count if the block never starts.
+- A backoff is an extra key in the job's lock queue, with a lease that is never renewed. It needs no client clock, and
+  workers of release 0.4.0 honor it too.
 """
 
 import asyncio
@@ -34,7 +34,7 @@ MAX_PAUSE_SECONDS: Final = 300
 """Maximum backoff in seconds. The backoff doubles from two seconds, which is the default minimum lease TTL."""
 
 ATTEMPTS_SECONDS: Final = 7 * 24 * 3600
-"""TTL of the attempt count in seconds. A client that deletes a job directly leaves the count behind."""
+"""TTL in seconds that `Attempt` sets on the attempt count. Deleting a job directly leaves the count behind."""
 
 FREE_CANCELLATIONS: Final = 2
 """Number of initial attempts that get no backoff if cancelled.
@@ -76,7 +76,7 @@ class Attempt:
         return False
 
     async def take_back(self) -> None:
-        """Release the job and undo the attempt count from `begin`, if it wrote one.
+        """If `begin` counted this attempt, release the job and roll back the count.
 
         The count is rolled back even if the job's lock is lost, but not if the count or the job has changed since.
         """
@@ -110,7 +110,7 @@ class Attempt:
             await self._delete_count()
 
     async def fail(self, error: BaseException) -> None:
-        """Record a failed attempt, unless the job's lock was lost or the worker is exiting.
+        """Try to record a failed or cancelled attempt, unless the lock was lost or `error` is an exit or interrupt.
 
         If the `with` block never started, roll back the attempt count instead. Suppress request errors, so that the
         application sees the original `error`.

@@ -2,10 +2,10 @@
 
 Rules:
 
-- A client has one such thread per process. The thread starts on first use.
-- A signal handler can raise at any point in a calling thread. Callers therefore share no lock with the loop, and start
+- A client starts the thread on first use in each process.
+- A signal handler can raise at any point in a calling thread. Callers therefore share no mutex with the loop, and start
   a task only inside the `try` that cancels it.
-- The same task enters and exits an async context manager, as asyncio requires.
+- The same task enters and exits an async context manager.
 """
 
 import asyncio
@@ -34,7 +34,7 @@ T = TypeVar("T")
 U = TypeVar("U")
 
 END_SECONDS: Final = 5.0
-"""Seconds to wait for the thread to exit after `close`."""
+"""Base timeout in seconds for the thread to exit after `close`."""
 
 
 class _BlockFailed(Exception):
@@ -188,7 +188,7 @@ class _ContextTask(_Task[None], Generic[T]):
         self._entered = Flag()
         self._left = asyncio.Event()
         self._ended = Flag()
-        """Set just before the context exits. The application receives this flag and can also set it."""
+        """A flag that is set just before the context exits. Applications can also set it, as `Lease.lost`."""
         self._ending: type[BaseException] | None = None
         self._value: T
         self.is_over = False
@@ -215,9 +215,9 @@ class _ContextTask(_Task[None], Generic[T]):
         return self._value, self._ended
 
     def leave(self, error: BaseException | None) -> None:
-        """Exit the context and propagate its exception. `error` is the block's exception, if any.
+        """Exit the context. `error` is the block's exception, if any.
 
-        An `OutcomeUnknown` from the block is never masked.
+        An exception from the context may replace `error`, but never masks an `OutcomeUnknown`.
         """
         if error is not None:
             self._ending = _ending_of(error)

@@ -1,12 +1,12 @@
 """Waiting for a free job in a queue.
 
-All idle workers see a new job at the same time, and even a failed claim costs writes. Workers avoid this thundering
-herd without any extra writes:
+Idle workers see a new job at about the same time, and even a failed claim costs writes. Waiting workers limit this
+thundering herd without extra writes:
 
 - A client's tasks on one event loop wait in FIFO order, and pick different jobs as their first candidates.
-- A client whose last claim succeeded tries immediately. Each success therefore causes at most one wasted claim.
-- Any other client waits for a random delay, and skips the job if it sees a claim. Short delays are exponentially rare,
-  so typically only one or two clients try before the first claim is visible.
+- A waiting client whose last claim succeeded tries immediately.
+- Other waiting clients add a random delay, and skip the job if they see a claim. Short delays are exponentially rare,
+  so typically only a few clients try before the first claim is visible.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ CANDIDATES: Final = 8
 MAX_IDLE_CLIENTS: Final = 1_000
 """Number of idle clients that the random delay is tuned for.
 
-Before backoff, the delay is at most ln(1000), or about 7, times the latency of a claim.
+Before backoff, the delay is up to about ln(1000), or 7, times the estimated duration of a claim.
 """
 
 MAX_BACKOFF: Final = 4

@@ -122,8 +122,8 @@ class Coordination:
                 while not lease.lost.is_set():
                     ...
 
-        The lease expires if this process can't renew it for `ttl_seconds`. The client sets `lease.lost` before the
-        expiry, and the block raises `LeaseLost` on exit.
+        The lease expires if this process can't renew it for `ttl_seconds`, which may be rounded up. Unless the process
+        is paused, the client sets `lease.lost` before the expiry. The block then raises `LeaseLost` on exit.
         """
         yield from self._background.stay(lambda calls: leasing(calls, ttl_seconds), Lease)
 
@@ -173,12 +173,12 @@ class Coordination:
     def announce(
         self, key: bytes | str, value: bytes | str = b"", *, ttl_seconds: float = 10.0
     ) -> Generator[Announcement, None, None]:
-        """Keep a key alive during a `with` block. If this process dies, the key expires after `ttl_seconds`.
+        """Keep a key alive during a `with` block. If this process dies, the key expires after about `ttl_seconds`.
 
             with client.announce("services/web/host-3", "10.0.0.3:80"):
                 serve()
 
-        If the key is lost, for example in an outage, the client puts it again. The block is never interrupted.
+        If the key expires, for example in an outage, the client puts it again. The block is never interrupted.
         """
         yield from self._background.stay(
             lambda calls: announcing(calls, key, value, ttl_seconds),
@@ -199,10 +199,10 @@ class Coordination:
             with client.take("jobs/") as job:
                 job.put("results/" + job.item.text, work(job.item))
 
-        The job is deleted if the block exits normally. If the block raises, the job returns to the queue after a
-        backoff that doubles from 2 seconds up to 5 minutes. After `max_attempts` attempts, it moves to the dead-letter
-        queue `PREFIX.claims/#failed/`. A job is a lock, so writes through it are applied only while it is held. Raises
-        `TimeoutError` if no job is free within `wait_seconds`.
+        The job is deleted if the block exits normally, unless another writer has changed it. If the block raises, the
+        job returns to the queue, normally after a backoff that doubles from 2 seconds up to 5 minutes. After
+        `max_attempts` attempts, it moves to the dead-letter queue `PREFIX.claims/#failed/`. A job is a lock, so writes
+        through it are applied only while it is held. Raises `TimeoutError` if no job is free within `wait_seconds`.
         """
         queue = queue_prefix(prefix)
         yield from self._background.stay(
@@ -221,12 +221,13 @@ class Coordination:
                 lock.put("printer/last", "page 7")
 
         The lock's own `put`, `delete`, `update` and `transaction` are applied only while it is held. The lock expires
-        if this process can't renew it for `ttl_seconds`. The client sets `lock.lost` before the expiry, and the block
-        raises `LockLost` on exit. Other clients can read `value` with `leader`.
+        if this process can't renew it for `ttl_seconds`, which may be rounded up. Unless the process is paused, the
+        client sets `lock.lost` before the expiry. The block then raises `LockLost` on exit. Other clients can read
+        `value` with `leader`.
 
         Waits until the lock is free, and raises `LockBusy` after `wait_seconds`. If no node responds, the call can take
-        `timeout_seconds` longer to fail. Locks are not reentrant: a thread that already holds the lock gets `LockBusy`
-        immediately. Lock names must not be nested, like `a` and `a/b`.
+        `timeout_seconds` longer to fail. Locks are not reentrant: a thread that already holds the lock through this
+        client gets `LockBusy` immediately. Lock names must not be nested, like `a` and `a/b`.
 
         To use the lock without `with`, call `acquire` on the result, and later `release` on the lock that it returns.
         """

@@ -31,7 +31,10 @@ class Lease:
 
     @property
     def lost(self) -> threading.Event:
-        """An event that is set when the lease is lost or revoked. Check it: the client can't interrupt a thread."""
+        """An event that is set once the client detects a loss or releases the lease.
+
+        The application must check it, because the client can't interrupt a thread.
+        """
         if self._home.is_here:
             return self._lost
         lost = threading.Event()
@@ -44,14 +47,15 @@ class Lease:
         return self._lease.seconds_left
 
     def check(self) -> None:
-        """Raise `LeaseLost` (`LockLost` for a lock) if the lease is lost. Call this just before external work."""
+        """Raise `LeaseLost` (`LockLost` for a lock) if `seconds_left` is 0. Call this just before external work."""
         self._lease.check()
 
 
 class Lock(FencedWriter, Lease):
     """A held lock. Writes through it are applied only while it is held.
 
-    `fence` is the fencing token. It increases with each holder, so external resources can reject a former holder.
+    `fence` is the fencing token. For an exclusive lock it increases with each holder, so external resources can reject
+    a former holder.
     """
 
     def __init__(self, calls: Calls, lock: AsyncLock, lost: threading.Event | None = None) -> None:

@@ -1,4 +1,4 @@
-"""Context managers that raise a helpful error if the caller forgets the `with`."""
+"""Context managers that raise a helpful error if they are iterated, indexed or awaited instead of entered."""
 
 import inspect
 from collections.abc import AsyncIterator, Callable, Iterator

@@ -1,8 +1,8 @@
 """The blocking client's event loop, and the worker threads that run application code for it.
 
-Rule: application code stays off this loop. That includes `parse`, functions passed to `shared.run`, and log filters and
-handlers. Such code could deadlock on an import or lock held by a thread that is waiting for the loop. It could also
-delay lease renewals.
+Rule: keep application code off this loop, unless no worker thread can be started. That includes `parse`, functions
+passed to `shared.run`, and log filters and handlers. Such code could deadlock on an import or lock held by a thread
+that is waiting for the loop. It could also delay lease renewals.
 
 An asyncio client uses the application's own loop, so it runs the same code inline.
 """
@@ -21,13 +21,13 @@ from meteora.clocks import monotonic
 from meteora.observability.logs import get_logger
 
 MAX_IDLE_WORKERS: Final = 2
-"""Maximum idle worker threads to keep. Each mirror or shared state can keep two workers busy, and logging one."""
+"""Maximum idle worker threads that a loop keeps for reuse."""
 
 MAX_WAITING_LOGS: Final = 100
 """Maximum log events queued behind a blocked log handler. The oldest are dropped."""
 
 JOIN_SECONDS: Final = 1.0
-"""Seconds that `close` waits for the worker threads to exit."""
+"""Timeout in seconds for the worker threads to exit in `close`."""
 
 Work = Callable[[], object]
 
@@ -91,7 +91,10 @@ class ClientLoop(asyncio.SelectorEventLoop, _Unlogged):
             self.call_soon_threadsafe(self.logs.add, partial(super().default_exception_handler, context))
 
     def run_in_worker(self, work: Work) -> "asyncio.Future[None]":
-        """Call `work` in a worker thread, ignoring exceptions. Return a future that completes after the call."""
+        """Call `work` in a worker thread, or inline if none can be started, ignoring exceptions.
+
+        Return a future that completes after the call.
+        """
         done: asyncio.Future[None] = self.create_future()
         try:
             worker = self._idle.pop() if self._idle else _Worker()

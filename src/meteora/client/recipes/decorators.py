@@ -39,7 +39,7 @@ def in_async_block(new_block: Callable[[], AbstractAsyncContextManager[object]],
 
 
 def _finished(function: Callable[..., Any], result: object) -> object:
-    """Return `result`. Raise if the function body has not run, as when another decorator hides a generator."""
+    """Return `result`. Raise if it is the function's own generator or coroutine, hidden by another decorator."""
     lazy: Any = result.gen if isinstance(result, _GeneratorContextManagerBase) else result
     if not (inspect.iscoroutine(lazy) or inspect.isgenerator(lazy) or inspect.isasyncgen(lazy)):
         return result

@@ -18,13 +18,13 @@ class Source(NamedTuple, Generic[T]):
     """A factory for a mirror or shared state."""
 
     key: Hashable
-    """The cache key. Sources with equal keys share one watch, unless they are opened by `with`."""
+    """The cache key. Without `with`, sources with equal keys share one watch per client and event loop."""
     context: Callable[[AsyncCalls, T | None], AbstractAsyncContextManager[T]]
     """The context manager factory. Its second argument is the previous instance or None, as a fallback in an outage."""
 
 
 class AsyncHandle(Hint, Generic[F]):
-    """A mirror or shared state: `async with` opens it for a block, and `await` for the life of the client."""
+    """A mirror or shared state: `async with` opens it for a block, and `await` opens it and leaves it open."""
 
     def __init__(self, calls: AsyncCalls, method: str, source: Source[F]) -> None:
         self.statement = f"async with client.{method}(...) as {method}"

@@ -8,7 +8,7 @@ A `with` statement and the result of `acquire` each refer to their own acquisiti
 - `release` never releases a lock that another caller acquired in a `with` statement.
 - A call that is recognized as cleanup after a failed `acquire` or `__enter__` never releases another caller's lock.
 
-Threads and signal handlers share this state without a mutex, because each change is a single `dict` operation.
+Threads and signal handlers share this state without a mutex, relying on atomic `dict` operations.
 """
 
 import inspect
@@ -29,7 +29,7 @@ from meteora.client.recipes.client_loop import log_warning
 from meteora.client.recipes.lock_kinds import LockKind, describe
 
 MAX_LOST: Final = 1000
-"""Number of lost locks from `acquire` that a handle remembers for `release`, which may never be called."""
+"""Soft limit on the lost locks from `acquire` that a handle remembers for `release`, which may never be called."""
 
 B = TypeVar("B")
 
@@ -69,7 +69,7 @@ class Hold:
 
 
 _begun: Final[ContextVar[tuple[weakref.ref[Hold], ...]]] = ContextVar("meteora_holds", default=())
-"""The lock acquisitions of the current context, oldest first.
+"""The lock acquisitions of the current context, oldest first. Some may have been released.
 
 This is not thread-local, because a web server thread may serve other requests while one request holds a lock.
 """
@@ -83,7 +83,7 @@ def _of_context() -> list[Hold]:
 
 
 def _generators(frame: FrameType) -> list[object]:
-    """Return ids for the generators on the stack, innermost first, followed by None. The ids keep no frame alive."""
+    """Return ids for the caller's running generators, innermost first, then None. The ids keep no frame alive."""
     found: list[object] = []
     flags = inspect.CO_GENERATOR | inspect.CO_ASYNC_GENERATOR
     for each, _ in walk_stack(frame):
@@ -133,7 +133,7 @@ class Holds(Generic[B]):
             log_warning("releasing lock of garbage-collected handle", lock=self._name, remedy="use `with` or `acquire`")
 
     def begin(self, way: AcquireMethod, caller: object, frame: FrameType) -> Hold:
-        """Start an acquisition. Raise `LockBusy` if the caller could deadlock on a lock that it already holds.
+        """Start an acquisition. Raise `LockBusy` if the caller could deadlock on a lock it holds through this client.
 
         This includes a second read lock, which could queue behind a writer.
         """
@@ -249,7 +249,7 @@ class Holds(Generic[B]):
         return failed[1:]
 
     def _follows_failure(self, frame: FrameType) -> bool:
-        """Return whether `frame` is cleaning up after a failed `acquire`: it made the call or handles the error."""
+        """Return whether `frame` appears to be cleaning up after a failed `acquire` or `__enter__`."""
         failed, wrapper = self._pop_failure(), _wrapper(frame)
         if wrapper is not None and any(each.wrapper == wrapper for each in self._open.copy()):
             return False

@@ -111,7 +111,7 @@ def _holds(condition: Condition, entry: Entry | None) -> bool:
 class AsyncJob(AsyncLock):
     """A claimed job: one revision of a queue entry, locked against other workers.
 
-    A write that changes the job's key raises `LockLost` if another writer has changed that key.
+    A write that changes the job's key fails, normally with `LockLost`, if another writer has changed that key.
     """
 
     def __init__(self, lock: AsyncLock, item: Entry) -> None:
@@ -144,7 +144,7 @@ class AsyncJob(AsyncLock):
 class Job(Lock):
     """A claimed job: one revision of a queue entry, locked against other workers.
 
-    A write that changes the job's key raises `LockLost` if another writer has changed that key.
+    A write that changes the job's key fails, normally with `LockLost`, if another writer has changed that key.
     """
 
     def __init__(self, calls: Calls, job: AsyncJob, lost: threading.Event | None = None) -> None:

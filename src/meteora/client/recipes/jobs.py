@@ -1,7 +1,7 @@
-"""A job queue. Jobs are entries under a prefix, and one client at a time processes each job.
+"""A job queue. Jobs are entries under a prefix, and one client at a time can hold each job.
 
 A client claims a job by acquiring the lock `PREFIX.claims/JOB`. `internal_keys` lists a queue's other keys, `backlog`
-finds free jobs, and `attempt` records the outcome of each attempt.
+finds free jobs, and `attempt` records outcomes.
 """
 
 from collections.abc import AsyncIterator
@@ -114,7 +114,7 @@ async def taking(
     *,
     is_for_thread: bool = False,
 ) -> AsyncIterator[AsyncJob]:
-    """Claim the oldest free job for the duration of the block, and delete it if the block exits normally.
+    """Claim the oldest free job for the duration of the block, and call `Attempt.succeed` on a normal exit.
 
     With `is_for_thread`, the attempt counts as started only once the calling thread creates its `Job`.
     """

@@ -7,10 +7,10 @@ Rules:
   same time.
 - A lost lease stays lost, even if a late response arrives.
 - Libraries can swallow a cancellation. While a block outlives its lease, the client keeps logging and cancelling it.
-- Unless it is lost, the lease is renewed until the block's cleanup finishes. It is then revoked, even if the task is
-  cancelled again.
-- A lease is lost when its client closes or its event loop shuts down. The client logs an unexpected loss that cancels
-  no application task.
+- Unless it is lost, the lease is renewed until the block's cleanup finishes. The client then tries to revoke it, even
+  if the task is cancelled again.
+- A lease is lost when its client closes or its event loop shuts down.
+- The client logs an unexpected loss if the lease comes from `acquire`, or its task has finished.
 """
 
 import asyncio
@@ -54,7 +54,7 @@ GRANTS: Final = 5
 """Maximum grant attempts. A grant is retried if its response arrives too late for the lease to be usable."""
 
 RELEASE_SECONDS: Final = 1.0
-"""Maximum seconds to wait for cleanup when a `with` block exits, and for lease holders in each phase of `close`."""
+"""Timeout in seconds for individual cleanup waits, such as for a revocation or for lease holders during `close`."""
 
 CLOSING_SECONDS: Final = 0.005
 """Polling interval in seconds while a closing client waits for its blocks, which may run on other event loops."""
@@ -80,7 +80,7 @@ class AsyncLease(ABC):
 
     @abstractmethod
     def check(self) -> None:
-        """Raise `LeaseLost` if the lease is lost. Call this just before acting on an external resource."""
+        """Raise `LeaseLost` if `seconds_left` is 0. Call this just before acting on an external resource."""
 
 
 _enclosing_leases: Final[ContextVar[tuple["HeldLease", ...]]] = ContextVar("meteora_leases", default=())
@@ -206,7 +206,7 @@ class HeldLease(AsyncLease):
                 self._task.uncancel()
 
     def warn_while(self, is_open: Callable[[], bool]) -> None:
-        """Log the loss periodically until the thread exits its block, because a thread can't be cancelled."""
+        """Log the loss periodically while a thread stays in its `with` block, because a thread can't be cancelled."""
 
         def warn() -> None:
             if is_open() and not self.is_acquired_by_thread:
@@ -283,7 +283,7 @@ class HeldLease(AsyncLease):
         return self._is_open and (self.acquired_by is not None or self._task.done())
 
     def _report(self) -> None:
-        """Log a loss once, unless the application caused it or is notified by a cancellation."""
+        """Log an unexpected loss once, if the lease comes from `acquire` or its holder's task has finished."""
         is_unseen = self._is_unattended or self.is_acquired_by_thread
         if is_unseen and not (self._is_reported or self.seconds_left or self._why_lost in {_CLOSED, _ENDED}):
             self._is_reported = True
@@ -295,7 +295,10 @@ class HeldLease(AsyncLease):
         return asyncio._get_running_loop() not in {None, self._task.get_loop()}  # noqa: SLF001  it is exported
 
     async def exit_from_other_loop(self, failure: BaseException | None) -> None:
-        """Exit the block from another event loop, as its own may never run again. Raise if the lease was lost."""
+        """Exit the block from another event loop, as its own may never run again.
+
+        Raise if the lease was lost and `failure` is None or an `Exception`.
+        """
         lost = None if self.seconds_left else self._lost()
         if self.acquired_by is None:
             self._no_cancel_until = inf

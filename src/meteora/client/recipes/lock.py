@@ -3,14 +3,14 @@
 A lock's holder and waiters form a queue of keys `NAME/LEASE`, where `LEASE` is the hexadecimal lease id. The key with
 the lowest create revision holds the lock. `lock_kinds` defines how read locks and semaphores differ. Rules:
 
-- A waiter waits only for the keys directly ahead of its own, so a release does not wake the whole queue.
-- A waiter that loses its lease rejoins at the end of the queue.
+- A waiter waits only for the nearest competing keys ahead of its own, to avoid a thundering herd.
+- A waiter that loses its lease rejoins at the end of the queue, if time remains.
 - A try-lock puts its key only if that acquires the lock. Otherwise the key would block other clients.
-- A holder watches its own key, because an operator can force a release.
-- An unrelated key in the queue would block the lock forever, so a client that finds one raises.
+- After `GUARD_SECONDS`, a holder watches its own key, because an operator can force a release.
+- An unrelated key in the queue could block the lock forever, so a client that finds one directly ahead raises.
 
-A lock costs two writes: one grants the lease and puts the key, and one revokes the lease. The grant is a separate write
-if the combined write fails or the cluster does not support it.
+A lock normally costs two writes: one grants the lease and puts the key, and one revokes the lease. The grant is a
+separate write on a retry, or if the client knows no leader that supports the combined write.
 """
 
 import asyncio
@@ -47,7 +47,7 @@ from meteora.errors import NotApplied, OutcomeUnknown, RequestError
 from meteora.pb.etcd import rpc_pb2
 
 GUARD_SECONDS: Final = 1.0
-"""Seconds before a holder starts watching its key. Most locks are released sooner."""
+"""Seconds before a holder starts watching its key, so that a briefly held lock needs no watch."""
 
 STOP_SECONDS: Final = 0.05
 """Seconds between polls of a candidate's stop event. An event loop can't await a `threading.Event`."""
@@ -69,7 +69,8 @@ class Stopped(Exception):
 class AsyncLock(AsyncFencedWriter):
     """A held lock. Writes through it are applied only while it is held.
 
-    `fence` is the fencing token. It increases with each holder, so external resources can reject a former holder.
+    `fence` is the fencing token. For an exclusive lock it increases with each holder, so external resources can reject
+    a former holder.
     """
 
     def __init__(self, calls: AsyncCalls, name: str, lease: AsyncLease, fence: int, key: str = "") -> None:
@@ -83,7 +84,7 @@ class AsyncLock(AsyncFencedWriter):
         return self.lease.seconds_left
 
     def check(self) -> None:
-        """Raise `LockLost` if the lock is lost. Call this just before acting on an external resource."""
+        """Raise `LockLost` if `seconds_left` is 0. Call this just before acting on an external resource."""
         self.lease.check()
 
     async def transaction(self, *writes: Write, when: Sequence[Condition] = ()) -> int:
@@ -256,7 +257,7 @@ class _Acquisition:
         return response.header.revision
 
     async def _blockers(self, lock: AsyncLock) -> tuple[list[str], int]:
-        """Return the keys that block this client, and the revision of the read.
+        """Return the nearest keys that block this client, and the revision of the read.
 
         Raise `LeaseLost` if this client is not in the queue. The read is linearizable, because a lagging member may
         have applied the deletion of an earlier key but not the deletion of this client's key.
@@ -358,7 +359,7 @@ async def _unless_stopped(stop: Stop | None, work: Coroutine[Any, Any, T]) -> T:
 
 @asynccontextmanager
 async def guarded(calls: AsyncCalls, lock: AsyncLock, lease: HeldLease) -> AsyncIterator[None]:
-    """Mark the lease as lost if the holder's key is deleted while the block runs."""
+    """Watch the holder's key once the block has run for `GUARD_SECONDS`. Mark the lease as lost on a deletion."""
     guard = asyncio.create_task(_guard(calls, lock, lease))
     try:
         yield

@@ -1,6 +1,6 @@
 """The handles that `lock` returns. They work as context managers, as decorators, or with `acquire` and `release`.
 
-Rule: a signal handler can raise between any two calls in a thread. A lock that is orphaned this way is released.
+Rule: a signal handler can raise between any two calls in a thread. An interrupted `with` must still release its lock.
 """
 
 import asyncio
@@ -59,7 +59,7 @@ class LockHandle(Hint):
         return lock
 
     def release(self) -> None:
-        """Release the caller's most recently acquired lock, or else the oldest one. Any thread can call this.
+        """Release a lock acquired through this handle, preferring the caller's own. Any thread can call this.
 
         Raises `LockLost` if the lock was lost, and `RuntimeError` if there is no lock to release. If the handle detects
         that the caller's `acquire` failed, it does not release another caller's lock.
@@ -174,7 +174,7 @@ class AsyncLockHandle(Hint):
         return AsyncAcquiredLock(lock, partial(self._end_first, [hold], _NO_EXCEPTION))
 
     async def release(self) -> None:
-        """Release the caller's most recently acquired lock, or else the oldest one. Any task can call this.
+        """Release a lock acquired through this handle, preferring the caller's own. Any task can call this.
 
         Raises `LockLost` if the lock was lost, and `RuntimeError` if there is no lock to release. If the handle detects
         that the caller's `acquire` failed, it does not release another caller's lock.

@@ -5,10 +5,11 @@ Rules:
 - Each state is an immutable snapshot at one revision, so a reader can keep it.
 - A mirror that misses changes reloads all entries. Its readers see the difference as one new state.
 - During an outage, a mirror serves the last state and reports its maximum age. A global mirror that reopens during an
-  outage, after a fork or on another event loop, starts with its previous state.
+  outage, after a fork or on another event loop, starts with its previous state unless it had failed.
 - etcd's progress notifications don't bound staleness and may never arrive. Against etcd, the mirror reads the current
   revision and checks its state against it.
-- After its block exits, a mirror keeps the last state, but reads warn and waiting for a new state raises.
+- After its block exits, a mirror keeps the last state, but reading entries warns and `next_state` raises rather than
+  wait.
 """
 
 import asyncio
@@ -43,10 +44,10 @@ from meteora.errors import NotApplied, RequestError
 from meteora.pb.etcd import rpc_pb2
 
 CHANGES_PER_CHUNK: Final = 5_000
-"""Maximum changes applied per event loop iteration, so that lease renewals are not delayed."""
+"""Changes that a mirror applies from one batch before it yields to the event loop, so that lease renewals can run."""
 
 EVENT_SECONDS: Final = 0.002
-"""Seconds that `reach` waits for an event before requesting progress, as the revision may affect only other keys."""
+"""Initial seconds that `reach` waits before requesting progress, as the revision may affect only other keys."""
 
 State = Mapping[str, Entry]
 """The entries at one revision. Keys omit the prefix."""
@@ -396,7 +397,7 @@ class Follower(AsyncMirror):
             self._note_complete(asked_at)
 
     async def _skip_if_unchanged(self) -> bool:
-        """Advance to the cluster's revision if no entry was put or deleted. Return whether that succeeded."""
+        """Advance to the cluster's revision if its entries match the mirror's. Return whether that succeeded."""
         entries, key, end = self._entries, self._prefix.first_key, self._prefix.end
         older = rpc_pb2.Compare(key=key, range_end=end, target="MOD", result="LESS", mod_revision=self._revision + 1)
         count = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=key, range_end=end, count_only=True))

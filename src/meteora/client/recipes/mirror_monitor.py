@@ -26,7 +26,7 @@ OUTAGE_CHECKS: Final = round(OUTAGE_SECONDS / CHECK_SECONDS)
 """Consecutive checks without a working watch that count as an outage."""
 
 PROBE_SECONDS: Final = 1.0
-"""Seconds that a mirror waits for the cluster during a known outage before it serves stale data."""
+"""Timeout in seconds for a mirror to probe the cluster during a known outage, capped at the client's timeout."""
 
 KNOWN_SECONDS: Final = 30.0
 """Seconds to remember an outage. Afterwards a mirror waits for the full timeout again, which a slow link may need."""
@@ -129,7 +129,7 @@ class Monitor:
             outage.log.end()
 
     def note_read(self) -> None:
-        """Warn once per cause if settings are read while the event loop or `parse` is stalled. Thread-safe."""
+        """Warn once per cause if the event loop or `parse` is stalled. Any thread that reads settings may call this."""
         if self._calls.lease_clock() - self._checked_at > STALLED_SECONDS:
             cause = "the event loop has not run: with AsyncClient, await the mirror at each use"
         elif self._parser.busy_seconds > STALLED_SECONDS:
