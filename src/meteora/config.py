@@ -114,14 +114,14 @@ class NodeConfig:
         "-p",
         "--peer-raft-address",
         kind=Text("HOST:PORT"),
-        meaning="Raft address of any member of the cluster to join. An existing member uses it only to find its peers.",
+        meaning="Raft address of any member of the cluster to join. An existing member uses it to find its peers.",
     )
     initial_cluster: tuple[str, ...] = setting(
         (),
         "--initial-cluster",
         kind=Names("HOST:PORT[,...]"),
         meaning="Raft addresses of the initial members, identical on all of them. An existing member uses the "
-        "list only to find its peers.",
+        "list to find its peers.",
     )
     initial_cluster_state: ClusterState | None = setting(
         None,
@@ -141,7 +141,7 @@ class NodeConfig:
         "-l",
         "--enable-auto-leaving",
         kind=Flag(),
-        meaning="Leave the cluster when stopped by SIGINT or SIGTERM.",
+        meaning="Try to leave the cluster when stopped by SIGINT or SIGTERM.",
     )
     auto_replace: bool = setting(
         False,
@@ -222,14 +222,14 @@ class NodeConfig:
         False,
         "--no-forward",
         kind=Flag(),
-        meaning="Return WRONG_LEADER instead of forwarding requests to the leader. The etcd API always forwards.",
+        meaning="Return WRONG_LEADER instead of forwarding writes to the leader. Does not affect the etcd API.",
     )
     lease_reads: bool = setting(
         False,
         "--lease-reads",
         kind=Flag(),
-        meaning="Let the leader serve reads locally for half a second after a quorum has confirmed it. Set this "
-        "on all members or none, and only if clock drift is bounded.",
+        meaning="Let the leader serve reads locally for up to half an election timeout after a quorum has "
+        "confirmed it. Set this on all members or none, and only if clock drift is bounded.",
     )
     """Lease reads assume that during a lease (`election_ticks // 2` leader ticks), no member's clock runs nearly twice
     as fast as the leader's.
@@ -238,8 +238,8 @@ class NodeConfig:
         5_000,
         "--snapshot-catchup-entries",
         kind=Count(),
-        meaning="Number of applied log entries kept for slow followers. A follower that is further behind gets a "
-        "snapshot.",
+        meaning="Target number of applied log entries to keep for slow followers. A follower that needs "
+        "compacted entries gets a snapshot.",
     )
     cors: tuple[str, ...] = setting(
         (),
@@ -252,7 +252,8 @@ class NodeConfig:
         DEFAULT_MAX_REQUEST_BYTES,
         "--max-request-bytes",
         kind=_REQUEST_BYTES,
-        meaning="Maximum value size in bytes. For etcd's Put, the limit covers the whole request, including the key.",
+        meaning="Maximum value size in bytes for ordinary puts. For etcd's Put, the limit covers the whole "
+        "request, including the key.",
     )
     max_txn_ops: int = setting(
         DEFAULT_MAX_TXN_OPS,
@@ -265,8 +266,8 @@ class NodeConfig:
         8 << 30,
         "--quota-bytes",
         kind=_DISK_BYTES,
-        meaning="Maximum size of this node's data on disk. While a voter exceeds its quota, all nodes reject "
-        "puts. 0 disables the quota.",
+        meaning="Quota for this node's data on disk. A voter that exceeds it raises a cluster-wide space alarm, "
+        "which blocks most puts. 0 disables the quota.",
     )
     history: str = setting(
         DEFAULT_HISTORY,
@@ -279,33 +280,34 @@ class NodeConfig:
         None,
         "--min-free-bytes",
         kind=_DISK_BYTES,
-        meaning="Minimum free space on this node's disk. While a voter has less, all nodes reject puts. 0 "
-        "disables the check. Default: 5 % of the disk, from 256 MiB to 1 GiB, but at most a quarter of the disk.",
+        meaning="Free disk space below which a voter raises a cluster-wide space alarm, which blocks most puts. "
+        "0 disables the check. Default: 5 % of the disk, from 256 MiB to 1 GiB, but at most a quarter of the "
+        "disk.",
     )
     max_connections: int = setting(
         10_000,
         "--max-connections",
         kind=_CONNECTIONS,
-        meaning="Maximum concurrent connections to the KV port. Reduced if the open file limit is too low.",
+        meaning="Limit on concurrent gRPC connections to the KV port. Reduced if the open file limit is too low.",
     )
     max_concurrent_requests: int = setting(
         16_384,
         "--max-concurrent-requests",
         kind=_REQUESTS,
-        meaning="Maximum concurrent requests across all connections to the KV port.",
+        meaning="Soft limit on concurrent requests across all connections to the KV port.",
     )
     max_buffered_bytes: int = setting(
         256 << 20,
         "--max-buffered-bytes",
         kind=_BUFFERED_BYTES,
-        meaning="Memory limit for incomplete requests and unread responses across all clients. Above it, the "
-        "node drops those that have been stalled the longest.",
+        meaning="Soft memory limit for incomplete requests and unread responses on the KV port. Above it, the "
+        "node drops stalled calls first.",
     )
     request_timeout_seconds: float = setting(
         5.0,
         "--request-timeout-seconds",
         kind=Seconds(),
-        meaning="Request timeout. An earlier client deadline takes precedence.",
+        meaning="Timeout for most requests. An earlier client deadline takes precedence.",
     )
     auth_token_ttl_seconds: float = setting(
         300.0,
@@ -362,14 +364,14 @@ class NodeConfig:
         None,
         "--cert-file",
         kind=File(),
-        meaning="Server certificate for the KV port, in PEM format. If set, the port accepts only TLS.",
+        meaning="Server certificate for the KV port, in PEM format. Enables TLS, except on http and unix listen URLs.",
     )
     key_file: Path | None = setting(None, "--key-file", kind=File(), meaning="Private key for --cert-file.")
     trusted_ca_file: Path | None = setting(
         None,
         "--trusted-ca-file",
         kind=File(),
-        meaning="CA for verifying client certificates. If set, clients must present a certificate.",
+        meaning="CA for verifying client certificates. If set, TLS clients must present a certificate.",
     )
     client_cert_auth: bool = setting(
         False,
@@ -460,7 +462,7 @@ class NodeConfig:
         None,
         "--audit-log",
         kind=File(),
-        meaning="Audit log file, with one JSON line for each write and administrative call, including the caller.",
+        meaning="Audit log file, which records writes and administrative calls with their callers, as JSON lines.",
     )
 
     @property
