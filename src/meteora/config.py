@@ -1,4 +1,4 @@
-"""All node settings, in one frozen object. Field names include their units."""
+"""Node settings, in one frozen object."""
 
 import math
 from dataclasses import dataclass

@@ -1,7 +1,7 @@
 """User-facing paths of open directories, for messages.
 
-A process accesses its data through file descriptors (`meteora.storage.open_directory`), using paths such as
-`/proc/self/fd/7/raft`. Errors and logs, including RocksDB's messages, show the user-supplied path instead.
+A node accesses its data through file descriptors (`meteora.storage.open_directory`), using paths such as
+`/proc/self/fd/7/raft`. `with_names` replaces them in a message with the user-supplied paths.
 """
 
 import re

@@ -25,7 +25,8 @@ def make_directory(path: Path, mode: int = 0o770) -> None:
 
     `mode`, less the umask, applies only if the directory is new. Parents get the default mode.
 
-    An existing directory's entry is also synced, because `mkdir` or a killed process may have left it unsynced.
+    An existing directory's entry is also synced, unless it is a mount point or its parent is unreadable. `mkdir` or a
+    killed process may have left it unsynced.
     """
     if path.is_dir():
         _sync_name(path)

@@ -1,4 +1,4 @@
-"""Durations such as `90s`, `1h30m` and `1.5h`. The syntax is Go's without a sign, plus days and weeks."""
+"""Durations such as `90s`, `1h30m` and `1.5h`. The syntax is like Go's, without a sign but with days and weeks."""
 
 import math
 import re

@@ -4,41 +4,40 @@
     ├── ConfigurationError      an option or an input is invalid
     ├── StartupError            the node can't start
     │   ├── AddressInUse        the listen address can't be bound
-    │   ├── DataDirectoryError  not writable, in use, foreign, too new, or from a removed node
+    │   ├── DataDirectoryError  the data directory is unusable, for example not writable or in use
     │   │   ├── DirectoryDamaged  incomplete, outdated, or with a corrupt identity
     │   │   └── DirectoryMoved    the path now points elsewhere: the node stops
     │   └── JoinRefused         this node can't join; the message says why
-    ├── InternalError           a bug violated an invariant: the node stops
-    ├── StorageError            a disk or data failure: the node stops and keeps its data
+    ├── InternalError           an unexpected failure: the node stops
+    ├── StorageError            a disk or data failure: a node normally stops
     │   ├── DiskFailure         an I/O error
     │   ├── DiskFull            not enough space
     │   └── Corruption          a checksum mismatch or malformed data
     ├── ReleaseTooOld           the cluster uses features of a later release: the node stops and keeps its data
     ├── StateDiverged           this node's state differs from its peers' at the same index: the node stops
     ├── ClaimedByOtherCluster   a member lost its data and bootstrapped a second cluster: it stops and keeps its data
-    ├── SnapshotDamaged         a received snapshot is unusable; nothing was changed, request another
+    ├── SnapshotDamaged         a snapshot is unusable; the node's state is unchanged
     ├── BackupDamaged           a backup file is unusable; nothing was restored
-    ├── ArchiveError            an archive is unusable; nothing was restored
+    ├── ArchiveError            an archive is unusable
     │   ├── ArchiveUnavailable  the directory or bucket is inaccessible; a retry may succeed
     │   ├── ArchiveDamaged      a file or a revision is missing or corrupt; the message names it
     │   └── ArchiveRefused      unsuitable for the request, such as a time that it does not cover
     └── RequestError            a request failed
         ├── InvalidRequest      the request is invalid or exceeds a limit: not applied
-        │   └── TooCostly       the request exceeds the per-request work or memory limit
+        │   └── TooCostly       the request exceeds a resource limit
         ├── Overloaded          a queue is full or a limit was reached: not applied
-        ├── NoRoom              a space alarm is active: not applied
+        ├── NoRoom              a space alarm is active: not applied, unless also an OutcomeUnknown
         ├── NotApplied          not served, for example for lack of a leader: definitely not applied
         │   └── NotRead         a disk read on this node timed out
         ├── OutcomeUnknown      a write's result is unavailable: it may or may not be applied
         │   └── NotReported     the write was applied, but its response exceeds a limit
-        ├── HistoryGone         the required revision was compacted: not applied
+        ├── HistoryGone         the required history is unavailable: not applied
         ├── Unauthenticated     no valid credentials: not applied, log in
         ├── PermissionDenied    the caller may not make this request: not applied
         ├── ChangeRefused       a membership, user or similar operation was rejected; the message says why
         └── ...                 errors that only clients raise, in `meteora.client.errors`
 
 The Raft core has its own hierarchy in `meteora.raft.errors`, because it does not depend on the rest of Meteora.
-Messages are written for users: first the cause, then the fix.
 """
 
 from meteora.directory_names import with_names
@@ -73,7 +72,7 @@ class ConfigurationError(_PathAwareError):
 
 
 class StartupError(MeteoraError):
-    """The node can't start."""
+    """The node can't start. Some subclasses are also raised at runtime."""
 
 
 class AddressInUse(StartupError):
@@ -93,7 +92,7 @@ class DirectoryMoved(DataDirectoryError):
 
 
 class JoinRefused(StartupError):
-    """This node can't join the cluster, and retrying with the same settings and data won't help."""
+    """This node can't join the cluster; the message says why."""
 
 
 class StorageError(_PathAwareError):
@@ -101,7 +100,7 @@ class StorageError(_PathAwareError):
 
 
 class DiskFailure(StorageError):
-    """A read, write or fsync failed. A failed fsync is never retried, because the page cache may be invalid."""
+    """A file operation failed, such as a read, write or fsync."""
 
 
 class DiskFull(StorageError):
@@ -119,7 +118,7 @@ MAJORITY_ADVICE = (
 """Advice for quorum loss, when there is no leader to replace a member."""
 
 SALVAGE_ADVICE = "If this is the last copy, `meteora etcd-snapshot --salvage` can extract the state if it is intact"
-"""Advice for a corrupt log, an inconsistent copy, or a removed member."""
+"""Advice for an unusable data directory, for example one with a corrupt log or from a removed member."""
 
 
 class ReleaseTooOld(_PathAwareError):
@@ -135,7 +134,7 @@ class ClaimedByOtherCluster(MeteoraError):
 
 
 class SnapshotDamaged(_PathAwareError):
-    """A snapshot from another node can't be used. Nothing was changed, and the node can request another one."""
+    """A snapshot can't be sent, received or loaded. The node's state is unchanged."""
 
 
 class BackupDamaged(_PathAwareError):
@@ -143,7 +142,7 @@ class BackupDamaged(_PathAwareError):
 
 
 class ArchiveError(_PathAwareError):
-    """An archive can't be used. Nothing was restored."""
+    """An archive can't be used."""
 
 
 class ArchiveUnavailable(ArchiveError):
@@ -159,7 +158,7 @@ class ArchiveRefused(ArchiveError):
 
 
 class InternalError(_PathAwareError):
-    """An invariant is broken. The process must stop, so that replicas don't diverge."""
+    """An unexpected failure, such as a broken invariant. The process must stop, so that replicas don't diverge."""
 
 
 class RequestError(MeteoraError):
@@ -175,7 +174,7 @@ class InvalidRequest(RequestError):
 
 
 class TooCostly(InvalidRequest):
-    """The request exceeds the per-request work or memory limit; the message names the limit."""
+    """The request exceeds a resource limit, such as one on work or memory; the message names the limit."""
 
 
 class Overloaded(RequestError):
@@ -187,7 +186,7 @@ NO_ROOM = "no room for more"
 
 
 class NoRoom(RequestError):
-    """A space alarm is active, usually for a voter's quota or low disk space. The request had no effect."""
+    """A space alarm is active. The request had no effect, unless the error is also an `OutcomeUnknown`."""
 
 
 class NotApplied(RequestError):
@@ -214,7 +213,7 @@ HISTORY_ADVICE = (
 
 
 class HistoryGone(RequestError):
-    """The requested revision has been compacted, so some changes are unavailable. Read the keys again."""
+    """The requested history is unavailable, for example because it was compacted or the cluster was replaced."""
 
 
 class Unauthenticated(RequestError):

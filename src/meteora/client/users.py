@@ -38,7 +38,7 @@ class UsersStatus:
 
     enabled: bool
     revision: int
-    """The auth revision, which increases with each change to users or roles."""
+    """The auth revision, which versions the users and roles."""
 
 
 def permissions_of(reply: auth_pb2.RoleGetReply) -> tuple[Permission, ...]:

@@ -36,7 +36,7 @@ def settings_of(arguments: Mapping[str, Any], *, is_temporary: bool) -> dict[str
 
 
 def reject_ignored(arguments: Mapping[str, Any], names: Container[str], reason: str) -> None:
-    """Raise `ConfigurationError` if an argument has one of these names, with underscores or hyphens."""
+    """Raise `ConfigurationError` if one of these settings is given a value, with underscores or hyphens."""
     for name in _given(arguments):
         if name.replace("-", "_") in names:
             raise ConfigurationError(f"{name} would be ignored: {reason}")

@@ -23,7 +23,7 @@ _SHOWN_LINES: Final = 5
 
 
 class Claim:
-    """A shared lock that keeps a node running. Not thread-safe. Its methods block, and raise `MeteoraError`."""
+    """A shared lock that keeps a node running. Only `check` is thread-safe. Methods may block."""
 
     def __init__(
         self,
@@ -59,7 +59,10 @@ class Claim:
         self._identity: tuple[int, int, int] | None = None
 
     def take(self) -> Record:
-        """Acquire the lock, start the node if needed, and return its record. Call `release` even after an error."""
+        """Acquire the lock, start the node if needed, and return its record.
+
+        The caller must call `release` even after an error.
+        """
         directory = self.directory
         with self._translated_errors():
             directory.make()

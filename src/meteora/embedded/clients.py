@@ -1,4 +1,4 @@
-"""Clients that are closed together with their nodes."""
+"""Tracking of the clients that a node or cluster creates, so that it can close them."""
 
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any

@@ -33,7 +33,7 @@ class _View(NamedTuple):
 
 
 class Member:
-    """One node of a `Cluster`. Each method returns when it has taken effect."""
+    """One node of a `Cluster`."""
 
     def __init__(self, node_id: int, endpoint: str, claim: Claim, links: Links, isolated: set[int]) -> None:
         self.id = node_id

@@ -26,7 +26,7 @@ from meteora.durable_files import OWNER_ONLY, make_directory
 from meteora.embedded.process import wait_until
 
 START_SECONDS: Final = 600.0
-"""Seconds for a node to start, which includes the replay of its log."""
+"""Timeout in seconds for a node's startup, which includes the replay of its log."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -77,7 +77,7 @@ class Directory:
         self._path.mkdir(mode=0o700, exist_ok=True)
 
     def read(self) -> Record:
-        """Return the record, or an empty one if the file is missing or corrupt, as after a power loss."""
+        """Return the record, or an empty one if the file is missing or not JSON, as after a power loss."""
         try:
             content = json.loads((self._path / "record").read_bytes())
         except (FileNotFoundError, ValueError):

@@ -1,8 +1,8 @@
-"""Port handover: an unused, lingering node stops when a new node needs one of its ports.
+"""Port handover: a new embedded node can ask an unused, lingering one to stop and release its ports.
 
-A node listens on one abstract Unix socket per port. Like ports, these sockets belong to the network namespace and
-disappear with their process. A new node connects and waits for the connection to close. A node that is in use closes it
-right away. An unused node stops, which closes the connection after the ports are free.
+A node listens on one abstract Unix socket per port that it can hand over. Like ports, these sockets belong to the
+network namespace and disappear with their process. A new node connects and waits for the connection to close. A node
+that is in use closes it at its next check. An unused node stops, which closes the connection after the ports are free.
 """
 
 import socket
@@ -32,7 +32,7 @@ class PortRequests:
                 self._listeners[-1].setblocking(False)
 
     def receive(self) -> bool:
-        """Return whether a port request is pending. The requester waits until `refuse` or until this process exits."""
+        """Accept new port requests, and return whether any request is pending."""
         for listener in self._listeners:
             with suppress(BlockingIOError):
                 self._requests.append(listener.accept()[0])

@@ -30,12 +30,13 @@ class Node:
         with Node("data", id=1, address="10.0.0.1", initial_cluster=PEERS) as node:
             node.client().put("key", "value")
 
-    `settings` are the options of `meteora start`, with underscores. `METEORA_` variables have no effect. The node
+    `settings` are the options of `meteora start`, with underscores. The node ignores `METEORA_` variables. It
     listens on 127.0.0.1 unless an address or `config` is given, and `kv_port=0` or `raft_port=0` picks a free port.
     Without `data_directory`, it uses free ports and a temporary directory, and stops on `close` or program exit.
 
-    Processes that use the same directory share one node, and any of them restarts it if it is killed. The node stops
-    `linger_seconds` after the last of them has closed its `Node` or exited.
+    Processes that use the same directory share one node. If it is killed, a process that created a `Node` and still has
+    it open restarts it. The node stops `linger_seconds` after the last process has closed its `Node` or exited. It may
+    stop sooner if a new `Node` needs its ports or its directory.
 
     The constructor returns when the node is serving, or has waited a second for its peers. It raises a `MeteoraError`
     if the node fails to start. On a running event loop it returns immediately, and `async with` waits instead.
@@ -136,7 +137,7 @@ class Node:
         self._claim.check()
 
     def close(self) -> None:
-        """Stop using the node. If it has no other user and does not linger, wait for it to exit."""
+        """Stop using the node. If it is then unused and does not linger, wait for it to exit, except in a fork."""
         try:
             self._clients.close()
         finally:

@@ -20,7 +20,7 @@ START: Final = (sys.executable, "-m", "meteora", "start")
 """The `meteora start` command for the current interpreter."""
 
 STOP_SECONDS: Final = 20.0
-"""Seconds for a server to stop: more than a leadership transfer takes."""
+"""Timeout in seconds for a server to stop: more than a leadership transfer normally takes."""
 
 POLL_SECONDS: Final = 0.02
 

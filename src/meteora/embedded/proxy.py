@@ -2,9 +2,9 @@
 
 Rules:
 
-- Data arrives complete and in order, as TCP guarantees. Packet loss is therefore modelled as a retransmission delay,
-  which also holds up all later data.
-- A partition causes no error. Data sent during it arrives when it heals, if the connection still exists.
+- Data arrives in order and without gaps, as TCP guarantees. Packet loss is therefore modelled as a retransmission
+  delay, which also holds up later data.
+- A partition closes no connection. Data sent during it arrives when it heals, if the connection still exists.
 """
 
 import asyncio
@@ -30,7 +30,7 @@ class Proxy:
         self._connections: set[asyncio.Task[None]] = set()
         self._there, self._back = asyncio.Event(), asyncio.Event()
         self.longest_delay_seconds = 0.0
-        """Maximum random delay per chunk, in seconds. Later chunks wait behind it."""
+        """Maximum random delay per chunk in seconds, excluding retransmissions. Later chunks wait behind it."""
         self.loss = 0.0
         """Probability, from 0 to 1, that a transmission of a chunk is lost."""
         self.heal()

@@ -18,7 +18,7 @@ class ScratchNode:
         self.node = Node(kv_port=self._kv_port)
 
     def empty(self) -> None:
-        """Reset the node to no keys, leases, users or roles. Replace it only if necessary, which is much slower."""
+        """Remove all keys, leases, users and custom roles. Replace the node if necessary, which is much slower."""
         if not _empty(self.node):
             self.node.close()
             self.node = Node(kv_port=self._kv_port)
@@ -30,7 +30,7 @@ class ScratchNode:
 
 
 def _empty(node: Node) -> bool:
-    """Remove all leases and keys. Return False if the node has users, roles or other members, or is broken."""
+    """Remove all leases and keys. Return False if the node has users, custom roles or peers, or is broken."""
     # A node that has failed is not restarted. A node whose replacement has failed is closed.
     with suppress(MeteoraError, RuntimeError), node.client(timeout_seconds=TIMEOUT_SECONDS) as client:
         # The role root always exists.

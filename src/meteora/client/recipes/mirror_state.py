@@ -1,4 +1,4 @@
-"""An immutable mapping whose modified copies share nearly all their memory with the original.
+"""An immutable mapping whose modified copies share their unchanged buckets with the original.
 
 Two levels of tables map a key's hash to a small bucket. A change copies only two tables and one bucket.
 """
@@ -9,7 +9,7 @@ from typing import Final
 from meteora.client.entries import Entry
 
 WIDTH: Final = 128
-"""Slots in a table. With two million keys, a bucket is as large as a table."""
+"""Slots in a table. With two million keys, a bucket is about as large as a table."""
 
 _Bucket = dict[str, tuple[int, str, Entry]]
 """A map from each key to its insertion number, the key itself, and its entry."""

@@ -21,10 +21,10 @@ from meteora.client.recipes.watch import ChangeStream, read_revision
 from meteora.errors import RequestError
 
 SHORT_KEYS: Final = 64
-"""Maximum number of job and lock keys for which listing the queue is as cheap as a watch."""
+"""Largest `QueueState` length at which a refresh prefers listing the whole queue to using a watch."""
 
 REVISIONS_PER_KEY: Final = 10
-"""Missed revisions per cached key above which a new listing is cheaper than replaying the changes."""
+"""Missed revisions per cached key above which a refresh lists the queue instead of replaying the changes."""
 
 LINGER_SECONDS: Final = 5.0
 """Seconds for which the watch of a long queue stays open for the next `take` call."""
@@ -33,7 +33,7 @@ ASK_SECONDS: Final = 0.005
 """Initial seconds between watch progress requests, which repeat with backoff because etcd ignores some."""
 
 SILENT_SECONDS: Final = 1.0
-"""Seconds without watch progress before the client falls back to listing the queue."""
+"""Seconds without watch progress before a refresh falls back to listing the queue."""
 
 
 class QueueFollower:
@@ -69,7 +69,7 @@ class QueueFollower:
 
     @contextmanager
     def use(self) -> Iterator[None]:
-        """Keep the watch open while a block runs."""
+        """Prevent the watch from being closed as idle while a block runs."""
         self._users += 1
         if self._closing is not None:
             self._closing.cancel()
@@ -83,7 +83,7 @@ class QueueFollower:
                 self._closing = asyncio.get_running_loop().call_later(LINGER_SECONDS, self._changes.close)
 
     async def refresh(self) -> None:
-        """Update the copy with the changes made before this call. Concurrent callers share a refresh.
+        """Update the copy with the changes made before this call. Concurrent callers may share a refresh.
 
         If watch progress is unreliable, as in old etcd releases, a copy that contains a free job may remain stale.
         """

@@ -20,13 +20,13 @@ PAGE_KEYS: Final = 500
 """Key limit for each job range in the first read. If all jobs fit, the client sorts them locally."""
 
 MAX_SORTED_KEYS: Final = 100_000
-"""Maximum jobs that a node is asked to sort. For a longer queue, the client reads the first jobs in key order."""
+"""Job count above which a listing stays in key order instead of asking the node to sort by age."""
 
 CACHED_SHARE_DIVISOR: Final = 10
-"""Divisor for the fraction of a long queue's jobs that a client caches, subject to a minimum of `PAGE_KEYS`."""
+"""Divisor for the fraction of a long queue's jobs that the first sorted read requests."""
 
 MAX_READS: Final = 127
-"""Maximum reads per transaction."""
+"""Maximum reads per transaction when looking up lease ids."""
 
 STEP_KEYS: Final = 1_000
 """Keys to process before yielding to the event loop."""
@@ -37,7 +37,7 @@ async def list_queue(
 ) -> tuple[QueueState, int]:
     """Read jobs until `is_enough` is satisfied or none remain. Return the state and its revision.
 
-    The oldest jobs are read first, unless the queue exceeds `MAX_SORTED_KEYS`.
+    A partial result holds the oldest jobs, unless the queue exceeds `MAX_SORTED_KEYS`.
     """
     folder = prefix.key(CLAIMS_FOLDER)
     read_claims = rpc_pb2.RangeRequest(key=folder + FIRST_CLAIM.encode(), range_end=end_of_prefix(folder))

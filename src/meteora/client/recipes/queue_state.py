@@ -2,9 +2,9 @@
 
 Rules:
 
-- The copy contains all job locks and the oldest jobs. No missing job is older than a cached job, unless the queue
-  exceeds `MAX_SORTED_KEYS`.
-- A backoff applies only to the revision that failed. A job that is put again during its backoff is free.
+- Once loaded, the copy contains all job locks. No missing job is older than a cached job, unless the queue exceeded
+  `MAX_SORTED_KEYS` when it was listed.
+- A backoff no longer applies if the job is put again after the backoff began.
 """
 
 from bisect import bisect_left
@@ -38,7 +38,7 @@ class QueueState:
         self._prefix = prefix
         self._folder = key_text(prefix) + CLAIMS_FOLDER
         self.is_whole = is_whole
-        """Whether the copy has all jobs."""
+        """Whether the copy is known to have all jobs."""
         self._jobs: dict[str, tuple[int, int]] = {}
         """The create revision and mod revision of each job."""
         self._claims: dict[str, dict[str, Entry]] = {}
@@ -66,7 +66,7 @@ class QueueState:
             self._sort(entry.key, entry.created)
 
     def change(self, key: str, entry: Entry | None) -> None:
-        """Apply a put, or a delete if `entry` is None."""
+        """Apply a put, or a delete if `entry` is None. Ignore new jobs once `is_whole` is false."""
         if key.startswith(self._folder):
             self._change_claim(key, entry)
         elif entry is not None:

@@ -33,7 +33,7 @@ def is_following(value: Following) -> bool:
 
 
 def finish_parsing(value: Following) -> None:
-    """Block until `parse` has processed the current values of a mirror or shared state."""
+    """Block until the current values of a mirror or shared state are parsed, unless called from `parse`."""
     value._parser.finish()  # noqa: SLF001  package-internal
 
 

@@ -2,10 +2,10 @@
 
 Rules:
 
-- The blocking client parses the initial values in the thread that opens the mirror, and updates in a worker thread. A
-  forked child with inherited settings also uses a worker, so that a signal handler's exception is not mistaken for
-  invalid values.
-- Once valid settings exist, a read waits only briefly for `parse`.
+- The blocking client normally parses the initial values in the thread that opens the mirror, and updates in a worker
+  thread. A forked child with inherited settings also uses a worker, so that a signal handler's exception is not
+  mistaken for invalid values.
+- Once valid settings exist, `Parser.latest` waits only briefly for `parse`.
 - Waiting for `parse` in another thread has a timeout, because `parse` may need an import or lock that the waiter holds.
 - The last call to finish has the newest values, because `parse` may have side effects such as setting a log level.
 """
@@ -33,7 +33,7 @@ Read = Callable[[], dict[str, bytes]]
 """A thread-safe function that returns the raw values of one mirror snapshot."""
 
 READ_SECONDS: Final = 0.1
-"""Seconds for which a read of the settings waits for a pending `parse` call before it uses the previous result.
+"""Maximum seconds that `Parser.latest` waits for a pending `parse` call in another thread.
 
 The wait is useful because the reader may already have seen the new raw values.
 """

@@ -52,7 +52,7 @@ class SharedMirror(Follower):
 
     @property
     def latest(self) -> Snapshot:
-        """The snapshot for application reads, which includes this object's own commits. Thread-safe."""
+        """The snapshot for application reads, which includes the writes of successful `run` calls. Thread-safe."""
         if self._has_ended:
             warn_after_block("shared state")
         ahead = self._ahead
@@ -111,7 +111,7 @@ class SharedMirror(Follower):
             self._on_free()
 
     async def _rest(self) -> None:
-        """Pause the watch while far back in the writer queue, so that each commit does not wake every process."""
+        """Pause the watch while `Turns.key_to_await` allows it, to reduce wakeups. Do nothing against etcd."""
         if self._calls.routes.etcd_id:
             return  # etcd takes up to 0.1 s to start a watch at a past revision.
         if (key := self._turns.key_to_await(self._snapshot)) is not None:

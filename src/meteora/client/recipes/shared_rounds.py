@@ -2,13 +2,13 @@
 
 The node gives a ticket to one process at a time, along with the round's earlier transactions. The process runs its
 functions on the values that those transactions would produce. It then adds its own transaction, which is conditional on
-those values.
+the values that it used.
 
 Rules:
 
-- Rounds are only an optimization. If an earlier transaction fails, the comparisons of dependent transactions fail too.
-- Functions still see a consistent state, because a process builds only on transactions whose comparisons hold on its
-  mirror.
+- Rounds are only an optimization. A transaction fails if the stored values differ from those that it expected.
+- Functions still see a consistent state, because a process builds only on transactions whose comparisons hold when
+  replayed in order on its mirror.
 """
 
 from collections.abc import Callable, Iterable
@@ -32,7 +32,7 @@ TICKET_SECONDS: Final = 0.2
 """Seconds that a node gives a process to add its transaction to a group commit."""
 
 REFUSED_SECONDS: Final = 60.0
-"""Seconds to disable group commit after a rejection, for example if the user may write only part of the prefix."""
+"""Seconds to disable group commit after a non-transient error from `ENTER_ROUND`, such as a missing permission."""
 
 
 class Rounds:
@@ -42,7 +42,7 @@ class Rounds:
         self._calls = calls
         self._prefix = prefix
         self.contention_seen_at = -inf
-        """The last time that another process was seen writing the same keys, on `AsyncCalls.clock`."""
+        """The time of the last sign of a competing writer, on `AsyncCalls.clock`."""
         self._paused_until = -inf
 
     @property
@@ -83,7 +83,7 @@ class Rounds:
 
 
 def expected_writes(snapshot: Snapshot, prefix: bytes, transactions: Iterable[rpc_pb2.TxnRequest]) -> Writes:
-    """Return the writes that other processes' transactions would make if applied in order."""
+    """Predict the writes of transactions applied in order. Unsupported comparisons count as failed."""
     writes: Writes = {}
 
     def holds(compare: rpc_pb2.Compare) -> bool:

@@ -19,7 +19,7 @@ class Statement:
 
     def __init__(self, frame: FrameType, manager: object) -> None:
         self.entered: Any = None
-        """The object that `__enter__` stored for `__exit__`. None outside the block, and for manual calls."""
+        """The object that `__enter__` stored for `__exit__`, or None."""
         self.place = id(frame), frame.f_code
         self.line = frame.f_lineno
         self.manager_id = None if manager is None else id(manager)

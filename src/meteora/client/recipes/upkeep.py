@@ -3,8 +3,8 @@
 Rules:
 
 - A client has one `Upkeep` per event loop, shared by its recipes there. It starts no check while no recipe is open.
-- A healthy client queries only a node that is already responding, so the members can be behind a load balancer.
-- The start and the end of an outage are each logged once. Open mirrors log their own messages instead.
+- A check prefers an endpoint that is already responding, so the members can be behind a load balancer.
+- An `Upkeep` logs the start and the end of an outage at most once each. Open mirrors log their own messages instead.
 """
 
 import asyncio
@@ -24,10 +24,10 @@ CHECK_SECONDS: Final = 5.0
 """Seconds between checks of the cluster."""
 
 REFUSED_SECONDS: Final = 60.0
-"""Seconds until the next check after a non-transient error. Each rejected login costs the node a password hash."""
+"""Seconds until the next check after a non-transient error. A rejected login can cost the node a password hash."""
 
 OUTAGE_SECONDS: Final = 4.0
-"""Seconds of unavailability that count as an outage. A leader election normally takes less."""
+"""Approximate minimum seconds of unavailability that count as an outage. A leader election normally takes less."""
 
 TICK_SECONDS: Final = 1.0
 """Seconds between timer ticks. The timer keeps running briefly when unused, so that short-lived recipes share it."""

@@ -2,11 +2,11 @@
 
 Rules:
 
-- A watch tracks the revision up to which it has returned all changes. After a disconnect, it resumes from there on any
-  node that has a leader. It raises `HistoryGone` if that revision was compacted or the cluster was replaced, for
-  example by `meteora recover`. It never skips a change silently.
+- A watch tracks the revision up to which it has returned all changes. After a disconnect, it resumes from there,
+  possibly on another node. It raises `HistoryGone` if it detects that the next changes were compacted or the cluster
+  was replaced. An etcd restore that keeps the cluster id can go undetected.
 - An idle watch gets no events, but its revision must not fall behind compaction. It therefore requests progress
-  notifications periodically.
+  notifications periodically while it is being read.
 - etcd before 3.5.8 can report progress ahead of the events, so the watch ignores its notifications. The watch detects
   these releases because they also respond to a progress request sent before the watch is created.
 """
@@ -36,7 +36,7 @@ from meteora.pb.etcd import kv_pb2, rpc_pb2
 from meteora.rpc.wire.status import StatusCode
 
 PROGRESS_SECONDS: Final = 10.0
-"""Seconds between progress requests. The cluster keeps history for ten minutes by default."""
+"""Seconds between periodic progress requests, which keep an idle watch ahead of compaction."""
 
 SILENCE_SECONDS: Final = 0.15
 """Seconds without a progress response after which `hurry` may move the watch to another node."""
@@ -50,7 +50,7 @@ _Watch = BidiStream[rpc_pb2.WatchRequest, rpc_pb2.WatchResponse]
 
 
 class AsyncChanges(AsyncIterator[Change]):
-    """An ordered stream of changes to the watched keys. Iteration raises `HistoryGone` rather than skip a change."""
+    """An ordered stream of changes to the watched keys. Iteration raises `HistoryGone` if it detects a gap."""
 
     @property
     @abstractmethod
@@ -94,7 +94,7 @@ class ChangeStream(AsyncChanges):
         """Whether the node is assumed to send a progress notification only after the events that it covers."""
         self._was_denied = False
         self.on_etcd_progress_request: Callable[[], None] = lambda: None
-        """Called after a progress request is sent to etcd, which may not respond."""
+        """Called after `_ask_progress` sends a request to etcd, which may not respond."""
         self.on_progress: Callable[[float | None], None] = lambda _: None
         """Called on progress, with the lease clock time up to which all acknowledged changes have been received.
 
@@ -161,7 +161,7 @@ class ChangeStream(AsyncChanges):
         self._cluster_id, self._seen_revision = self._calls.routes.cluster_id, self._revision
 
     def skip_to(self, revision: int) -> None:
-        """Skip the changes up to and including `revision`."""
+        """Advance the revision after which the watch resumes to at least `revision`."""
         self._revision = max(self._revision, revision)
 
     def _missing(self, why: str) -> HistoryGone:
@@ -283,7 +283,7 @@ class ChangeStream(AsyncChanges):
             return stream
 
     async def _ensure_history(self, revision: int) -> None:
-        """Raise `HistoryGone` if an etcd cluster at `revision` would skip changes silently."""
+        """Raise `HistoryGone` if etcd's revision has decreased, or etcd has compacted the watch's revision."""
         if revision < self._seen_revision:
             # A restored etcd cluster can keep the old cluster id.
             raise self._missing(f"the cluster has gone back to revision {revision}")
