@@ -200,7 +200,7 @@ class MembershipChanges:
         for each in sorted(voters):
             if not self._has_admission_entry(each):
                 raise ChangeRefused(
-                    f"node {each} has not received the entry that admitted it: let it catch up as a learner first"
+                    f"node {each} may not have received the entry that admitted it: let it catch up as a learner first"
                 )
 
     def _has_admission_entry(self, peer: int) -> bool:
