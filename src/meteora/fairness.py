@@ -1,6 +1,6 @@
 """Fairness between a node's clients: fair queueing and admission control.
 
-A client is one connection. `FairQueue` and `Holdings` track individual clients only under a backlog or above a limit.
+A client is normally one connection. `FairQueue` and `Holdings` avoid per-client accounting under light load.
 """
 
 from bisect import bisect_right
@@ -14,7 +14,7 @@ Client: TypeAlias = Hashable
 """The host and port of a connection. None stands for the node itself."""
 
 RESERVE_SHARE: Final = 8
-"""Divisor for the reserve: an extra eighth of each limit is available to clients with low usage."""
+"""Divisor for the default reserve: an extra eighth of a limit is available to clients with low usage."""
 
 _FIRST: Final = (0, 0)
 """The sort key that precedes all others in a queue."""
@@ -48,16 +48,16 @@ class Holdings:
         return is_taken
 
     def forget(self) -> None:
-        """Discard the cached counts. Call this regularly, because completed requests are never subtracted."""
+        """Discard the cached counts. The owner must do so regularly, as completed requests are never subtracted."""
         self._held.clear()
 
 
 class FairQueue(Generic[T]):
-    """A queue that serves all clients at the same rate and preserves each client's order.
+    """A queue that serves backlogged clients at the same rate.
 
-    The queue is FIFO until a backlog forms. From then until it is empty, items are ordered by the cumulative cost of
-    their client's earlier items (start-time fair queueing). A new client therefore normally waits for at most one item
-    from each other client, regardless of the backlog.
+    The queue is FIFO until a backlog forms or `arrange` runs. From then until it is empty, items are ordered by the
+    cumulative cost of their client's earlier items (start-time fair queueing). A new client therefore normally waits
+    for at most one item from each other client. Each client's order is preserved, except by `add_first`.
     """
 
     def __init__(self, claim_of: Callable[[T], tuple[Client, int]]) -> None:
@@ -94,12 +94,15 @@ class FairQueue(Generic[T]):
         self._places[:0] = [_FIRST] * len(items)
 
     def pin_first(self) -> None:
-        """Pin the first item remaining after `remove_first`, so that new arrivals can't overtake it."""
+        """Pin the first item remaining after `remove_first`, so that only `add_first` can overtake it."""
         self._now = max(self._now, self._places[0][0])
         self._places[0] = _FIRST
 
     def in_order(self) -> list[T]:
-        """Return all items in service order. Until `remove_first`, call only `add`, and don't modify the list."""
+        """Return all items in service order.
+
+        Until it calls `remove_first`, the caller may call only `add`, and must not modify the list.
+        """
         if self._ordered:
             self.arrange()
         else:

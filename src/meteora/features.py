@@ -79,7 +79,7 @@ LEVEL_OF_NAMES: Final = 3
 """`name`, `client_urls` and `moved_from` in member records."""
 
 SUPPORTED_LEVEL: Final = 3
-"""The highest level that this release supports. Every later release can read its data."""
+"""The highest level that this release supports."""
 
 _SINCE: Final = {0: "0.1.0", 1: "0.2.0", 2: "0.3.0", 3: "0.4.0"}
 """The first release that supports a level."""

@@ -23,7 +23,10 @@ def has_server() -> bool:
 
 
 def warn_if_both_installed() -> None:
-    """Warn if both distributions are installed. Avoid `importlib.metadata` and `pathlib`, which slow startup."""
+    """Warn if both distributions are installed in this package's parent directory.
+
+    The check avoids `importlib.metadata` and `pathlib`, which slow startup.
+    """
     with suppress(OSError):
         names = os.listdir(os.path.dirname(os.path.dirname(__file__)))  # noqa: PTH120, PTH208
         packages = {name.partition("-")[0] for name in names if name.endswith(".dist-info")}

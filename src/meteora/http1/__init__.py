@@ -1,11 +1,11 @@
-"""HTTP/1.1 (RFC 9112) for browsers, probes and curl, on the same port as HTTP/2.
+"""HTTP/1.1 (RFC 9112) for browsers, probes and curl. It can share a port with HTTP/2.
 
 h11 implements the protocol, and `connection` adds socket I/O and timeouts.
 
 Rules:
 
-- Every buffer that a client can fill is limited by a named constant.
-- A client that stalls in the middle of a request is disconnected. It receives the reason if the protocol still allows a
+- Every buffer that a client can fill must have a limit.
+- A client that stalls in the middle of a request is disconnected. It is sent the reason if the protocol still allows a
   response.
 """
 

@@ -16,15 +16,15 @@ from meteora.web.application import body_budget_exceeded
 from meteora.web.messages import BODY_SECONDS, BODY_STEP_BYTES, WRITE_SECONDS, split_target
 
 MAX_CONNECTIONS: Final = 1024
-"""Maximum concurrent connections per port. At the limit, a new connection evicts the connection that has waited longest
-for its client. If none is waiting for its client, the new connection is rejected with status 503.
+"""Maximum connections that a gateway serves. At the limit, a new connection evicts the connection that has waited
+longest for request data. If none is waiting, the new connection is rejected with status 503.
 """
 
 MAX_HEAD_BYTES: Final = 32 * 1024
 """Maximum size of the request line and headers, in bytes."""
 
 MAX_PIPELINED_BYTES: Final = 256 * 1024
-"""Maximum pipelined bytes to buffer while a request is being handled. If the client sends more, the node closes the
+"""Limit on pipelined bytes, checked when data arrives while a request is being handled. Above it, the node closes the
 connection after the current response.
 """
 
@@ -38,10 +38,10 @@ HEAD_SECONDS: Final = 10.0
 """Timeout for receiving the request line and headers."""
 
 IDLE_SECONDS: Final = 75.0
-"""Idle timeout between requests. Most proxies use a shorter timeout, so they close first and lose no request."""
+"""Idle timeout between requests. A proxy with a shorter timeout closes first, and so loses no request."""
 
 LINGER_SECONDS: Final = 2.0
-"""Seconds to stay open after a rejection, so that a client that is still sending can read the response."""
+"""Grace period in seconds after a rejection, so that a client that is still sending can read the response."""
 
 
 _STATUSES: Final = frozenset(HTTPStatus)
@@ -70,7 +70,7 @@ class Http1Gateway:
         return connection
 
     def _drop_longest_waiting(self) -> bool:
-        """Close the connection that has waited longest for its client. Return False if none is waiting."""
+        """Close the connection that has waited longest for request data. Return False if none is waiting."""
         longest = min(filter(Http1Connection.waits, self.connections), key=Http1Connection.waits_since, default=None)
         if longest is not None:
             longest.give_up()
@@ -107,7 +107,7 @@ class Http1Connection:
         self._unread_bytes = 0
         """Pipelined bytes that are already in h11's buffer."""
         self._give_up_at: float | None = None
-        """Loop time at which `sweep` times out the connection, or None if no timeout is running."""
+        """Loop time after which `sweep` times out the connection, or None while a request is being handled."""
         self._waits_since = 0.0
         self._is_idle = False
         """Whether no byte of the next request has arrived."""
@@ -179,7 +179,7 @@ class Http1Connection:
             self.give_up()
 
     def waits(self) -> bool:
-        """Return whether the node is waiting for the client."""
+        """Return whether the node is waiting for request data from the client."""
         return self._give_up_at is not None and not self._is_closing
 
     def waits_since(self) -> float:

@@ -8,15 +8,14 @@ connection from starving other connections.
 
 Rules of this package:
 
-- The package is independent of gRPC and of any other protocol carried in its streams.
-- There are no import cycles, not even for type annotations.
-- Every buffer that a peer can fill has a named limit. At the limit, the request or the connection is dropped, with a
-  reason where possible.
-- Per-frame code is optimized for speed and has one entry point: `Connection._take_frames`.
-- `tests/unit/http2/test_rfc9113.py` has one test case per protocol rule.
+- The package must not import the protocols carried in its streams, such as gRPC.
+- Import cycles are not allowed, even for type annotations.
+- Every buffer that a peer can fill must have a named limit. A peer that exceeds it should get a reason.
+- Code that runs per received frame is optimized for speed. It starts at `Connection._take_frames`.
+- Tests of protocol rules belong in `tests/unit/http2/test_rfc9113.py`.
 
-A native server library has to hand each request over to an event loop task. This package processes frames as they
-arrive and wakes no other thread, so it serves several times as many requests.
+This package processes frames on the event loop. That avoids the thread handoff that a native server library needs for
+each request.
 """
 
 from meteora.http2.bounds import Bounds

@@ -49,7 +49,7 @@ class Acceptor:
             listener.close()
 
     async def wait_closed(self) -> None:
-        """Wait until the protocols of all accepted connections have started. Call this after `close`."""
+        """Wait until all accepted connections have started or failed. The caller must call `close` first."""
         if self._opening:
             await asyncio.wait(self._opening)
 

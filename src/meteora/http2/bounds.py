@@ -1,11 +1,10 @@
-"""Limits shared by all clients of an endpoint. Per-connection limits are in `connection` and `server`.
+"""Limits shared by all clients of an endpoint.
 
-Bytes count as held while only the client can free them, by sending the rest of a message or by reading a response. Data
-that is processed or sent immediately is not counted.
+Held bytes are bytes buffered for a client, such as incomplete messages, deferred frames and unread responses.
 
-Rule: at the limit, stalled requests and connections are evicted first, because a well-behaved client holds bytes only
-briefly. If that is not enough, eviction continues with the connections that hold the most bytes, so that a few clients
-can't starve the rest.
+Rule: at the limit on held bytes, stalled requests and connections are evicted first, because a well-behaved client
+holds bytes only briefly. If that is not enough, eviction continues with the connections that hold the most bytes, so
+that a few clients can't starve the rest.
 """
 
 import time
@@ -17,7 +16,7 @@ STALE_SECONDS: Final = 5.0
 """Seconds after which a holder counts as stalled and is evicted first."""
 
 EVICTION_SHARE: Final = 8
-"""Eviction continues until an eighth of the limit is free, because finding the largest connections is expensive."""
+"""Eviction leaves at least an eighth of the limit free, because finding the largest connections is expensive."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,7 +30,7 @@ class Bounds:
     `meteora.fairness.is_admitted` for exceptions.
     """
     max_held_bytes: int = 256 << 20
-    """Maximum total bytes of incomplete requests and unread responses."""
+    """Total held bytes, such as incomplete requests and unread responses, above which eviction starts."""
     has_turns: bool = False
     """Whether reads from connections are time-sliced. See `meteora.http2.turns`."""
 
@@ -139,18 +138,18 @@ class OwnBytes:
         """Bytes held for a partial frame, a partial header block, deferred frames, and unread output."""
 
     def note_frame(self, wanted_bytes: int) -> None:
-        """Hold the full size of a partial frame. Pass 0 when the frame is complete."""
+        """Hold the full size of a partial frame. A size of 0 releases the frame."""
         more, self._frame = wanted_bytes - self._frame, wanted_bytes
         self._change(more)
 
     def note_block(self, count: int) -> None:
-        """Hold `count` more bytes of a partial header block. Pass 0 when the block is complete."""
+        """Hold `count` more bytes of a partial header block. A count of 0 releases the block."""
         more = count or -self._block
         self._block += more
         self._change(more)
 
     def note_rest(self, count: int) -> None:
-        """Hold the bytes that are deferred to a later time slice. Pass 0 when that slice starts."""
+        """Hold the bytes that are deferred to a later time slice. A count of 0 releases them."""
         more, self._rest = count - self._rest, count
         self._change(more)
 

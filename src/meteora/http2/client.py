@@ -73,7 +73,10 @@ class ClientConnection(Connection):
         return stream
 
     def time_ping(self, take: Callable[[float], None]) -> None:
-        """Ping the server and call `take` with the round-trip seconds, unless a timed ping is in flight."""
+        """Ping the server and call `take` with the round-trip seconds.
+
+        Do nothing if a timed ping is in flight or the connection is closing.
+        """
         if self._pinged is None and not self._is_closing:
             self._pinged = perf_counter(), take
             self._write(frame(PING, 0, 0, _TIMED_PING))
@@ -146,7 +149,7 @@ async def connect(
 ) -> ClientConnection:
     """Connect to a server, using the first address of `host` that accepts the connection.
 
-    Raise `OSError` or its subclass `TlsFailure` on failure, and `ValueError` for a malformed host.
+    Raise `OSError` or its subclass `TlsFailure` on failure. A malformed host may cause `ValueError`.
     """
     if tls is None:
         connection = ClientConnection()

@@ -2,9 +2,8 @@
 
 Invariants:
 
-- Received data is charged to the connection and stream windows before it is processed.
-- Protocol violations are reported to the peer. A stream error causes RST_STREAM. A connection error causes GOAWAY and
-  closes the connection.
+- Received data is charged to the connection and stream windows before it is delivered to a stream.
+- A `StreamFault` causes RST_STREAM. A `ConnectionFault` causes GOAWAY and closes the connection.
 """
 
 import asyncio
@@ -57,7 +56,7 @@ _log = get_logger("http2")
 
 
 class Connection(Sender):
-    """An HTTP/2 connection. It must be used on the event loop that created it."""
+    """An HTTP/2 connection. It is not thread-safe."""
 
     window_bytes = CONNECTION_WINDOW_BYTES
     """Connection-level receive window, in bytes."""
@@ -128,7 +127,7 @@ class Connection(Sender):
             self._end_streams(StreamEnded(reason, code))
 
     def _last_stream_id(self) -> int:
-        """Return the id of the last peer-initiated stream that was processed."""
+        """Return the id of the last peer-initiated stream that was processed, or 0 if there is none."""
         return 0
 
     def _end_streams(self, ending: StreamEnded) -> None:
@@ -148,7 +147,7 @@ class Connection(Sender):
         self.abort()
 
     def reset(self, stream: Stream, code: ErrorCode, reason: str) -> None:
-        """End a stream and send RST_STREAM."""
+        """End a stream and send RST_STREAM, unless the stream is already closed."""
         if self.streams.get(stream.id) is stream:
             self._forget(stream)
             self._record_local_reset(stream.id)
@@ -171,7 +170,7 @@ class Connection(Sender):
             self._unreturned_bytes = 0
 
     def grant(self, stream_id: int, count: int) -> None:
-        """Send a WINDOW_UPDATE for `count` bytes."""
+        """Send a WINDOW_UPDATE for `count` bytes, unless the connection is closing."""
         if not self._is_closing:
             self._write(frames.window_update_frame(stream_id, count))
 

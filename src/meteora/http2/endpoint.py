@@ -17,12 +17,10 @@ from meteora.http2.server_stream import Route
 from meteora.tls import IncomingTls
 
 SWEEP_SECONDS: Final = 2.0
-"""Seconds between sweeps for stalled clients. A body that is still incomplete at its second sweep is streamed to its
-route.
-"""
+"""Seconds between checks for stalled clients. See `ServerStream.sweep`."""
 
 IDLE_SHARE: Final = 8
-"""One sweep closes idle connections up to about an eighth of the connection limit."""
+"""After connections were rejected, a sweep closes idle connections up to about an eighth of the connection limit."""
 
 _BAD_REQUEST: Final = (
     b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain; charset=utf-8\r\nconnection: close\r\n\r\n"
@@ -32,8 +30,9 @@ _BAD_REQUEST: Final = (
 class Endpoint(EndpointState[ServerConnection]):
     """The listeners on the addresses of one host, with all their connections.
 
-    `route` receives the routing headers (see `Field`), and returns a route or raises `StreamFault`. The result is
-    cached, so it must depend only on those headers. With `tls`, connections start with a TLS handshake.
+    `route` receives the routing headers (see `Field`), and returns a route or raises `StreamFault`. The result may be
+    cached, so it must depend only on those headers. `tls` applies to all listeners except those that `start` receives
+    in `plain`.
     """
 
     def __init__(
@@ -98,7 +97,7 @@ class Endpoint(EndpointState[ServerConnection]):
                 connection.leave()
 
     def drain(self) -> None:
-        """Stop listening and ask all clients to send new requests elsewhere. In-flight requests are served."""
+        """Stop listening, and start a graceful shutdown of each connection."""
         self._stop_listening()
         for connection in tuple(self.connections):
             connection.drain()

@@ -13,7 +13,7 @@ from meteora.observability.logs import OnceLog, get_logger
 from meteora.tls import PeerCertificate
 
 RESERVED_REQUESTS: Final = 4096
-"""Limit on concurrent requests to reserved routes (probes, health and status) across all connections. The separate
+"""Soft limit on concurrent requests to reserved routes, such as health checks, across all connections. The separate
 limit keeps ordinary requests from starving them.
 """
 
@@ -83,9 +83,9 @@ class EndpointState(Protocols, Generic[ConnectionT]):
         """Counts of ordinary and of reserved requests in progress across all connections."""
         self.max_requests = (self.bounds.max_requests, RESERVED_REQUESTS)
         self.is_crowded = False
-        """Whether a connection or request was rejected between the last two sweeps."""
+        """Whether `refused_connections` or `refused_requests` increased between the last two sweeps."""
         self.refused_connections = self.refused_requests = 0
-        """Total connections and requests rejected because of the limits."""
+        """Total connections rejected because of `max_connections`, and requests because of `max_requests`."""
         self.once_log = OnceLog(_log, again_after_seconds=LOG_REPEAT_SECONDS)
         self.connections: set[ConnectionT] = set()
         self.is_stopping = False

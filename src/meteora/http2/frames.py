@@ -91,7 +91,7 @@ class ConnectionFault(Exception):
 
 
 class StreamFault(Exception):
-    """A stream error: a protocol violation that resets only one stream."""
+    """A stream error, which resets only one stream."""
 
     def __init__(self, code: ErrorCode, reason: str) -> None:
         super().__init__(reason)

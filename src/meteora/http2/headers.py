@@ -15,7 +15,7 @@ Header = tuple[bytes, bytes]
 Headers = list[Header]
 
 MAX_HEADERS_BYTES: Final = 64 * 1024
-"""Maximum uncompressed size of a header list in bytes, including 32 bytes per field."""
+"""Maximum uncompressed size of a received header list in bytes, including 32 bytes per field."""
 
 _OVERHEAD_BYTES: Final = 32
 """Bytes of overhead per field, in addition to its name and value (RFC 7541, section 4.1)."""
@@ -65,7 +65,7 @@ def _string(text: bytes) -> bytes:
 
 
 class Field:
-    """A decoded header field. Blocks share the object of an indexed field, so it is validated only once."""
+    """A decoded header field. Blocks share the object of an indexed field, which saves repeated checks."""
 
     __slots__ = ("is_checked", "is_pseudo", "is_routing", "name", "route_key", "size_bytes", "value")
 
@@ -145,7 +145,7 @@ def _check_regular(name: bytes, value: bytes) -> None:
 
 
 def _is_value(text: bytes) -> bool:
-    """Return whether a value is free of NUL, CR, LF and surrounding whitespace (section 8.2.1)."""
+    """Return whether a value is free of NUL, CR, LF and surrounding spaces or tabs (section 8.2.1)."""
     if not text:
         return True
     return not (text[0] in (9, 32) or text[-1] in (9, 32) or 0 in text or 10 in text or 13 in text)

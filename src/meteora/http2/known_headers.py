@@ -1,8 +1,8 @@
 """Two caches that speed up the parsing and routing of request headers.
 
-Each connection caches header blocks by their bytes, so a repeated block is not decoded again. Other blocks typically
-differ only in a timeout, request id or trace context. Those headers don't affect routing, so such blocks still hit the
-endpoint's route cache.
+Each server connection caches header blocks by their bytes, and skips decoding on a hit. Other blocks typically differ
+only in a timeout, request id or trace context. Those headers don't affect routing, so such blocks can still hit the
+route cache.
 """
 
 from collections.abc import Callable
@@ -20,9 +20,7 @@ MAX_BLOCKS: Final = 64
 """Maximum cached header blocks per connection."""
 
 MAX_KNOWN: Final = 16_384
-"""Maximum cached header blocks across the connections that share a `RouteCache`, each up to about 3 KiB. Further blocks
-are decoded every time.
-"""
+"""Maximum cached header blocks across the connections that share a `RouteCache`."""
 
 MAX_ROUTES: Final = 1024
 """Maximum routes in a `RouteCache`. A full cache is cleared."""
@@ -87,7 +85,7 @@ class HeaderCache:
         self._decoder = decoder
         self.blocks: dict[bytes, Known] = {}
         self._is_cacheable = False
-        """Whether the last decoded block left the dynamic table unchanged, and so can be cached."""
+        """Whether the last decoded block left the dynamic table unchanged, which caching requires."""
 
     def decode(self, block: bytes) -> list[Field]:
         """Decode a header block that is not in the cache."""

@@ -1,4 +1,4 @@
-"""Client addresses. Limits and fair shares are keyed by address, so each connection needs a unique one."""
+"""Client addresses. Fair shares are keyed by address, so each connection needs a unique one."""
 
 from itertools import count
 from typing import Final

@@ -2,10 +2,9 @@
 
 Invariants:
 
-- Frames are written in call order. They are batched into one write per event loop iteration, unless the batch is large
-  or the caller flushes.
-- Data never exceeds the peer's windows. Streams are served round-robin, one frame at a time.
-- Buffered control frames are limited. A peer that triggers too many without reading them is disconnected.
+- Frames are sent in the order in which they enter the output buffer, which batches them into fewer writes.
+- Data never exceeds the peer's windows. Streams with queued data are served round-robin, one frame at a time.
+- A peer that triggers too many control frames without reading them is disconnected. See `MAX_CONTROL_FRAMES`.
 """
 
 import asyncio
@@ -27,7 +26,7 @@ from meteora.http2.headers import TABLE_EMPTIED
 from meteora.http2.stream import Stream, StreamOwner
 
 UNREAD_BYTES: Final = 16 << 10
-"""High-water mark of the transport's write buffer. Output below it does not count as held bytes."""
+"""High-water mark of the transport's write buffer, in bytes. Above it, writing pauses."""
 
 MAX_CONTROL_FRAMES: Final = 10_000
 """Maximum header, RST_STREAM and acknowledgement frames to buffer for a peer that is not reading. These frames bypass
@@ -41,8 +40,8 @@ _WRITE_BYTES: Final = 512 << 10
 """Batched data bytes that trigger a write. The rest stays in the stream queues, where it can still be discarded."""
 
 _TURN_BYTES: Final = 2 << 20
-"""Queued data bytes to send between two flushes if the socket accepts them. Sized for the watch events of one batch of
-log entries.
+"""Soft limit on the bytes sent from the stream queues between two flushes. It is sized for the watch events that one
+batch of log entries produces.
 """
 
 _TCP_INFO: Final = 11
@@ -146,7 +145,7 @@ class Sender(StreamOwner):
             self.loop.call_soon(self._flush_due)
 
     def _write_control(self, data: bytes) -> None:
-        """Write a frame that is not subject to flow control."""
+        """Write a frame that bypasses flow control. Abort the connection if too many such frames are unread."""
         if self._is_paused:
             self._control_frames += 1
             self._control_bytes += len(data)
@@ -203,7 +202,7 @@ class Sender(StreamOwner):
         return True
 
     def pump(self, stream: Stream) -> None:
-        """Send the stream's queue, as far as the windows allow."""
+        """Schedule the stream's queued data, and send as much as is possible now."""
         self._waiting[stream.id] = stream
         self._pump_waiting()
 
@@ -223,7 +222,7 @@ class Sender(StreamOwner):
         self.is_clear = not (self._is_paused or waiting or self._is_table_emptied)
 
     def _send_frame(self, stream: Stream) -> bool:
-        """Send one frame of the stream. Return whether it may send more."""
+        """Send the stream's next DATA frame, if possible. Return whether the stream should stay scheduled."""
         queue = stream.queue
         if not queue:
             self._finish_queue(stream)

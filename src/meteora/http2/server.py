@@ -1,7 +1,7 @@
 """The server side of an HTTP/2 connection, which routes each request by its headers.
 
-There are two fast paths. Repeated header blocks are looked up by their bytes instead of being decoded. A route that
-needs only the complete body is called directly from the socket's read callback, without a task.
+Cached header blocks are looked up by their bytes instead of being decoded. `Route.whole` can handle a small request
+synchronously, without a task.
 """
 
 import asyncio
@@ -26,9 +26,10 @@ MAX_STREAMS: Final = 2048
 
 MAX_RESETS: Final = 2 * MAX_STREAMS
 RESETS_SECONDS: Final = 10.0
-"""A client may reset `MAX_RESETS` unanswered requests per connection within `RESETS_SECONDS`. Resets caused by protocol
-violations also count, as do empty DATA frames without END_STREAM. A client that exceeds the limit is disconnected as
-abusive ("rapid reset", CVE-2023-44487; "MadeYouReset", CVE-2025-8671; "empty frames", CVE-2019-9518).
+"""Length in seconds of the fixed window in which a connection may cause `MAX_RESETS` resets. Client resets of
+unanswered requests count, as do protocol violations that reset an open stream, and empty DATA frames without
+END_STREAM. A client that exceeds the limit is disconnected ("rapid reset", CVE-2023-44487; "MadeYouReset",
+CVE-2025-8671; "empty frames", CVE-2019-9518).
 """
 
 OPENING_SECONDS: Final = 10.0
@@ -75,9 +76,9 @@ class ServerConnection(Responder):
         """Streams that this side reset recently, oldest first. Their frames may still be in flight."""
         self._known = HeaderCache(self._protocols.routes, self._decoder)
         self._is_leaving = False
-        """Whether the final GOAWAY was sent."""
+        """Whether `leave` has stopped this connection from accepting HTTP/2 requests."""
         self.heard: asyncio.Future[None] | None = None
-        """Future that resolves when the client acknowledges `drain` or times out. None before `drain`."""
+        """Future that resolves once `drain` no longer waits for the client's acknowledgement. None before `drain`."""
         self._drainer: asyncio.TimerHandle | None = None
         self._is_swept = False
         """Whether the connection was already closing at the last sweep."""
@@ -170,7 +171,7 @@ class ServerConnection(Responder):
             self._other.resume_writing()
 
     def _hand_over(self, said: bytes) -> None:
-        """Pass the connection, with the client's first bytes, to another protocol."""
+        """Pass the connection and its first bytes to another protocol. Respond with 505 if there is none."""
         if self._is_closing:
             return
         if self._protocols.open_other is None:
@@ -202,10 +203,11 @@ class ServerConnection(Responder):
     # Shutdown
 
     def drain(self) -> None:
-        """Ask the client to send new requests on another connection. In-flight requests are served.
+        """Ask the client to send new requests on another connection.
 
-        The first GOAWAY carries the maximum stream id and stops the client from opening streams. `leave` then sends a
-        second GOAWAY with the actual last stream id, so no in-flight request is lost.
+        On an established HTTP/2 connection, the first GOAWAY carries the maximum stream id, so that in-flight requests
+        are still accepted. After the client's acknowledgement or `DRAIN_SECONDS`, `leave` sends a second GOAWAY with
+        the actual last stream id.
         """
         if self.heard is not None:
             return

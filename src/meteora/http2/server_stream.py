@@ -22,13 +22,13 @@ class Route(NamedTuple):
     opened: Callable[["ServerStream"], None]
     """Handler that receives the request's stream. The body may be incomplete."""
     whole: Callable[["ServerStream", bytes], bool] | None = None
-    """Fast-path handler that receives the stream and the complete body, if the body is small and arrives promptly. It
-    may return False, without side effects, to fall back to `opened`.
+    """Fast-path handler that receives the stream and the complete body, unless `opened` was called first. It may return
+    False, without side effects, to fall back to `opened`.
     """
     refuse: Callable[["ServerStream", str], None] | None = None
-    """Handler that rejects a request with a reason when a limit is exceeded. If None, the stream is reset."""
+    """Handler that rejects a request that is evicted before it has started. If None, the stream is reset."""
     is_reserved: bool = False
-    """Whether the request counts toward a separate limit, so that it is still served under overload."""
+    """Whether the request counts toward a separate limit, which ordinary requests can't exhaust."""
 
 
 _CONTINUE: Final = encode_headers([(b":status", b"100")])
@@ -65,7 +65,7 @@ def _head(size: int, kind: int, flags: int) -> bytes:
 
 
 class Known:
-    """A parsed header block and its route, shared by requests with the same block."""
+    """A parsed header block and its route. Requests with the same cached block share one instance."""
 
     __slots__ = ("_all", "content_length", "fields", "route")
 
@@ -146,7 +146,7 @@ class ServerStream(Stream):
         self.is_opened = False
         """Whether the request was passed to its route."""
         self.sink: Callable[[bytes], None] | None = None
-        """Callback that consumes data as it arrives. Set it only when no data is buffered."""
+        """Callback that consumes data as it arrives. It must be set only when no data is buffered."""
         self.body_bytes = 0
         """Body bytes received so far."""
         self._swept: tuple[int, int] | None = None
@@ -212,7 +212,7 @@ class ServerStream(Stream):
         return data
 
     def keep(self, count: int) -> None:
-        """Set the bytes held for an incomplete message to `count`. Pass 0 when the message is complete."""
+        """Set the bytes held for an incomplete message to `count`, which is 0 once the message is complete."""
         more, self._kept_bytes = count - self._kept_bytes, count
         if more > 0:
             self._hold(more)
@@ -309,8 +309,9 @@ class ServerStream(Stream):
     def sweep(self, taken: Taken, *, is_crowded: bool) -> bool:
         """Check whether the client is making progress. Return whether the request was dropped.
 
-        Under overload, a request that is waiting for its client is dropped if the client has neither sent nor read data
-        since the last sweep. If the body is still incomplete at the second sweep, the request is dispatched anyway.
+        Under overload, a request that is waiting for its client is dropped if it has made no progress since the last
+        sweep. Otherwise, a request whose body is still incomplete at its second sweep is dispatched, if it has not been
+        already.
         """
         before = self._swept
         received = self.body_bytes + self.server_connection.partial_frame.bytes_of(self.id)

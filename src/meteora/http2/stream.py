@@ -43,7 +43,7 @@ class StreamEnded(Exception):
 
 
 class StreamReset(StreamEnded):
-    """The stream was reset by either side. The connection stays open."""
+    """The stream was reset by either side."""
 
 
 class StreamOwner(asyncio.Protocol):
@@ -58,7 +58,7 @@ class StreamOwner(asyncio.Protocol):
         raise NotImplementedError
 
     def pump(self, stream: "Stream") -> None:
-        """Send the stream's queue, as far as the windows allow."""
+        """Schedule the stream's queued data, and send as much as is possible now."""
         raise NotImplementedError
 
     def try_send(self, stream: "Stream", data: bytes) -> bool:
@@ -128,7 +128,7 @@ class Stream:
         self.on_ended: Callable[[], object] | None = None
         """Called when the stream ends early."""
         self.on_received: Callable[[], object] | None = None
-        """Called when data is buffered, when response headers arrive, and when no more data will arrive."""
+        """Callback for `wake_reader`, which signals new data, response headers or the end of the stream."""
         self.queue: deque[bytes | memoryview] | None = None
         """Data waiting to be sent, or None before the first `send`."""
         self.queued_trailers: bytes | None = None
@@ -169,7 +169,7 @@ class Stream:
         self.connection.pump(self)
 
     def send_now(self, data: bytes) -> None:
-        """Send data like `send`, and flush it to the socket immediately."""
+        """Send data like `send`, and flush the connection."""
         if self.queue or self.ending is not None or self.is_local_done or not self.connection.try_send(self, data):
             self.send(data)
             self.connection.flush()

@@ -1,8 +1,8 @@
 """Time slices (turns) for connections that send more than the node processes at once.
 
-The first slice of each read runs immediately, so a light client does not queue behind busy clients. Each event loop
-iteration runs one deferred slice. Excess load therefore stays in the sender's socket, and iterations stay short
-regardless of the backlog.
+The first slice of each read runs immediately, so a light client does not wait for the backlog of busy clients. An
+endpoint runs one deferred slice per event loop iteration. Excess load therefore stays in the sockets instead of
+lengthening the iterations.
 """
 
 import asyncio

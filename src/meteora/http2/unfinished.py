@@ -37,7 +37,7 @@ class PartialFrame:
                 self._own.note_frame(self._wanted_bytes)
 
     def complete(self, data: bytes) -> bytes:
-        """Append data. Return all buffered data once the frame or its header is complete, else empty bytes."""
+        """Append data. Return all buffered data once enough has arrived to parse further, else empty bytes."""
         add_piece(self.pieces, data)
         self._size_bytes += len(data)
         if self._size_bytes < self._wanted_bytes:

@@ -1,4 +1,4 @@
-"""Compares a store with its copy, key by key."""
+"""Key-by-key comparison of a store with its copy."""
 
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
@@ -10,7 +10,7 @@ from meteora.pb.etcd import kv_pb2
 
 
 async def compare(source: EtcdStore, revision: int, copy: EtcdStore, copy_revision: int, fields: Sequence[str]) -> int:
-    """Return the number of keys. Raise a `RequestError` that names the first key whose `fields` differ."""
+    """Return the number of keys. Raise `RequestError` at the first key that is missing or differs in `fields`."""
     count, compared = 0, attrgetter("key", *fields)
     async with aclosing(_pairs(source, revision)) as originals, aclosing(_pairs(copy, copy_revision)) as copies:
         while True:

@@ -29,7 +29,7 @@ LIST_SECONDS: Final = 5.0
 
 
 class Copied(NamedTuple):
-    """The size of the source at the beginning of a copy."""
+    """The revision and size of the initial copy."""
 
     revision: int
     keys: int
@@ -53,9 +53,9 @@ class Copier:
         """The number of keys that the final comparison verified."""
 
     async def run(self, stopped: asyncio.Event, on_begun: Callable[[Copied], object]) -> int:
-        """Copy until `stopped` is set. Return the last revision of the source that was copied.
+        """Copy until `stopped` is set, then catch up and compare. Return the last source revision copied.
 
-        `on_begun` is called when the copy has all data that existed at the start. Raises a `RequestError`.
+        `on_begun` is called after the initial copy of the keys and leases. Raises `RequestError` on failure.
         """
         try:
             async with asyncio.TaskGroup() as tasks:

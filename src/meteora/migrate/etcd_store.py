@@ -20,15 +20,15 @@ from meteora.errors import ChangeRefused, InvalidRequest, RequestError
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 
 ATTEMPT_SECONDS: Final = 10.0
-"""Seconds without data for a page or a watch before the copier retries with different parameters."""
+"""Seconds without data after which a page request or a lagging watch is retried."""
 REQUEST_TIMEOUT_SECONDS: Final = 60.0
-"""Request timeout in seconds. It is generous because a failed copy must start over."""
+"""Base request timeout in seconds. It is generous because a failed copy must start over."""
 SILENCE_SECONDS: Final = 3.0
-"""Seconds without a response before the user gets a warning."""
+"""Seconds without a response, beyond the estimated upload time, before `EtcdStore.ask` warns."""
 
 PAGE_BYTES: Final = 1 << 20
 MAX_PAGE_BYTES: Final = 16 << 20
-"""Target and maximum page size. etcd limits pages only by key count, so an oversized page is retried smaller."""
+"""Target page size, and the size above which a page is retried with two keys. etcd limits pages only by key count."""
 FIRST_PAGE_KEYS: Final = 16
 MAX_PAGE_KEYS: Final = 1_000
 """Initial and maximum keys per page. etcd loads all values of a page at once, regardless of their size."""
@@ -125,8 +125,8 @@ class EtcdStore:
     ) -> AsyncGenerator[Sequence[kv_pb2.KeyValue], None]:
         """Yield pages of all keys, or of a range, at `revision` in key order. Raises `RequestError`.
 
-        etcd counts all keys in the range for every page, so unbounded ranges would take quadratic time. Each request
-        therefore ends a few pages ahead, as estimated from the previous page.
+        etcd counts all keys in the range for every page, so unbounded ranges would take quadratic time. Where possible,
+        a request therefore ends a few pages ahead, as estimated from the last full page.
         """
         request = rpc_pb2.RangeRequest(key=key, limit=FIRST_PAGE_KEYS, revision=revision)
         last, width, pages_ahead = b"", 0, PAGES_AHEAD

@@ -13,13 +13,13 @@ from meteora.migrate.etcd_store import ALL, ATTEMPT_SECONDS, REQUEST_TIMEOUT_SEC
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 
 MAX_WAITING_BYTES: Final = 4 << 20
-"""Maximum bytes of events per batch. The last response or revision may exceed it."""
+"""Response bytes after which `Feed.next` stops reading and returns its batch."""
 
 WAIT_SECONDS: Final = 0.2
 """Maximum seconds to wait for the next response."""
 
 CHECK_SECONDS: Final = 1.0
-"""Seconds between revision checks on an idle source."""
+"""Default seconds between revision checks on an idle source."""
 
 CONNECT_SECONDS: Final = REQUEST_TIMEOUT_SECONDS
 
@@ -27,8 +27,9 @@ CONNECT_SECONDS: Final = REQUEST_TIMEOUT_SECONDS
 class Feed(ChangeStream):
     """The revisions of `source` after `revision`.
 
-    The feed requests fragmented responses, because etcd sends up to 1,000 revisions at once regardless of size. It
-    polls the source's revision instead of requesting progress notifications, and fails if a revision never arrives.
+    Except after a stall, the feed requests fragmented responses, because etcd sends up to 1,000 revisions at once
+    regardless of size. It polls the source's revision instead of relying on progress notifications, and fails if the
+    watch stays stalled.
     """
 
     def __init__(self, source: EtcdStore, revision: int, check_seconds: float = CHECK_SECONDS) -> None:
@@ -42,9 +43,9 @@ class Feed(ChangeStream):
         self._taken_bytes = 0
         self._check_at = 0.0
         self._behind_since: float | None = None
-        """Monotonic time since which the feed has been behind the source without receiving any data."""
+        """Monotonic start time of the stall timer, which runs while the feed lags and receives no data."""
         self._received_bytes = 0
-        """The stream's received byte count at the last check."""
+        """The stream's received byte count at the last check that found the feed lagging."""
         self._has_stalled = False
 
     async def next(self) -> list[kv_pb2.Event]:

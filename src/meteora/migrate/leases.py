@@ -29,7 +29,7 @@ ENDED_TTL_SECONDS: Final = 60
 """Fallback TTL for a lease that is gone at the source, but that keys or events still refer to."""
 
 AT_ONCE: Final = 100
-"""Maximum concurrent lease requests."""
+"""Default concurrency of one `for_each` call."""
 
 _Item = TypeVar("_Item")
 
@@ -76,7 +76,7 @@ class CopiedLeases:
         return len(self._leases)
 
     async def ensure(self, leases: Iterable[int]) -> None:
-        """Grant the leases that the copy lacks, with their TTLs from the source."""
+        """Grant the leases that the copy lacks, with the source's TTL or else `ENDED_TTL_SECONDS`."""
         await for_each(self._grant, {each for each in leases if each and each not in self._leases})
 
     async def sync_with_source(self) -> None:

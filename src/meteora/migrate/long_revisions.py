@@ -1,8 +1,8 @@
 """Replay of a revision that has too many events for one request.
 
-Such a revision comes from one small request: range deletes or a lease revocation. The copy holds the keys as they were
-before that revision. This module can therefore derive a request that produces the same events, which keeps the revision
-atomic in the copy.
+Such a revision usually comes from one small request: range deletes or a lease revocation. The copy holds the keys as
+they were before that revision. From them, this module tries to derive a request that produces the same events, which
+keeps the revision atomic in the copy.
 """
 
 from collections.abc import Sequence

@@ -40,7 +40,7 @@ class CopyTarget(Protocol):
 
     @abstractmethod
     async def store_keys(self, revision: int, keys: Sequence[kv_pb2.KeyValue]) -> None:
-        """Store one page of the keys at `revision`."""
+        """Store one page of the keys at `revision`. Some keys may be deferred until `end_keys`."""
 
     @abstractmethod
     async def end_keys(self, revision: int) -> None:
@@ -120,7 +120,7 @@ class EtcdTarget(CopyTarget):
             raise ChangeRefused(f"the target etcd has {found.count} keys: delete them first, or use a new etcd")
 
     async def store_keys(self, revision: int, keys: Sequence[kv_pb2.KeyValue]) -> None:  # noqa: ARG002
-        """Put the keys without leases, several transactions at a time."""
+        """Put the keys that have no lease, several transactions at a time. Defer the rest until `end_keys`."""
         self._leased += (each for each in keys if each.lease)
         parts = in_parts(([each] for each in keys if not each.lease), TXN_OPERATIONS)
         await for_each(self._put, parts, MAX_TRANSACTIONS)
@@ -163,7 +163,10 @@ def _ensure_short(pairs: Iterable[kv_pb2.KeyValue]) -> None:
 
 
 def _one_event_per_key(revision: Iterable[kv_pb2.Event]) -> Iterable[kv_pb2.Event]:
-    """Return one event per key. etcd fails to reject some transactions that change a key twice."""
+    """Return the last event of each key. Raise `InvalidRequest` if a put follows another event for its key.
+
+    etcd fails to reject some transactions that change a key twice.
+    """
     events: dict[bytes, kv_pb2.Event] = {}
     for each in revision:
         key = each.kv.key

@@ -1,7 +1,7 @@
 """The node, which connects the Raft core to the disk, the peers and client requests.
 
 `node` is the entry point. `loop` defines the order of persisting, sending, applying and responding, so start a safety
-review there. `upkeep` has the checks that run on every tick. `disk.recovery` rebuilds a consistent state after a crash.
+review there. `upkeep` has the periodic checks. `disk.recovery` rebuilds a consistent state after a crash.
 """
 
 from meteora.node.cluster.members import Member, Members

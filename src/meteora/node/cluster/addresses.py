@@ -1,9 +1,8 @@
 """Peer addresses: recorded in the membership, advertised by peers, or kept for removed nodes.
 
-An advertised address overrides the membership record. The peer may have moved, or joined through an entry that this
-node lacks. If that peer is the leader, this node can only get the entry by responding to it.
-
-Advertised addresses are kept for up to `MAX_NON_MEMBERS` non-members, and the oldest is evicted first.
+An advertised address overrides the membership record, until a membership change makes it obsolete. The peer may have
+moved, or joined through an entry that this node lacks. If that peer is the leader, this node can only get the entry by
+responding to it.
 """
 
 from typing import NamedTuple
@@ -11,10 +10,12 @@ from typing import NamedTuple
 from meteora.node.cluster.members import Member, Members
 
 REMOVAL_GRACE_SECONDS = 1.0
-"""Seconds to stay connected to a removed member, so that it learns that its removal is committed."""
+"""Minimum seconds to keep a removed member's address, so that it can learn that its removal is committed."""
 
 MAX_NON_MEMBERS = 64
-"""Maximum tracked non-members. This exceeds the number of nodes likely to join while this node lags."""
+"""Number of advertised non-member addresses above which a new address evicts the oldest. It exceeds the number of nodes
+likely to join while this node lags.
+"""
 
 
 class _Contact(NamedTuple):
@@ -69,7 +70,7 @@ class PeerAddresses:
         return is_over
 
     def _forget_old_contacts(self, members: Members) -> None:
-        """Drop the advertised addresses that a removal or an address change in `members` makes obsolete."""
+        """Drop the advertised addresses that `members` makes obsolete, unless this node is not a member."""
         if self._node_id not in self._members.by_id:
             return  # A joining node replays outdated changes while it catches up.
         for peer, before in self._members.by_id.items():

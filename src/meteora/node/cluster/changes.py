@@ -19,10 +19,10 @@ from meteora.raft.errors import InvalidConfChange, ProposalDropped
 from meteora.raft.membership import Configuration
 
 PROMOTION_LAG_ENTRIES: Final = 100
-"""Maximum lag of a learner at promotion, in entries. It allows for entries in flight."""
+"""Maximum lag in entries at which automatic promotion considers a learner caught up. It allows for entries in flight."""
 
 SPREAD_SECONDS: Final = 1.0
-"""Maximum seconds to wait for a quorum to learn of a promotion. Listing members must also work without a quorum."""
+"""Timeout in seconds for a quorum to learn of a promotion. Listing members must also work without a quorum."""
 
 
 class PendingChanges:
@@ -102,9 +102,9 @@ class MembershipChanges:
     async def make(self, change: ConfChange, deadline: float) -> None:
         """Make a membership change on the leader, after all earlier changes are applied.
 
-        When this returns, the change can't be lost. Raises `ChangeRefused` if the change is invalid or adds a voter
-        that has not caught up, `NotApplied` if this node is not the leader or can't propose the change in time, or
-        `OutcomeUnknown`.
+        When this returns, the change is committed. Raises `ChangeRefused` if the change is invalid or adds a voter that
+        may lack the entry that admitted it, `NotApplied` if this node is not the leader or can't propose the change in
+        time, or `OutcomeUnknown`.
         """
         await self.wait_for_pending_change(deadline)
         self._ensure_have_admission(self._after(change).voters - self._raw.configuration.voters)
@@ -116,7 +116,7 @@ class MembershipChanges:
         """Wait until this leader has no pending membership change.
 
         A caller that then calls `make` without an intervening `await` bases its change on the current membership.
-        Raises `NotApplied` after the deadline, or if this node is not the leader.
+        Raises `NotApplied` if a change is still pending at the deadline, or if this node is not the leader.
         """
         self._lifecycle.ensure_running()
         while self._raw.has_pending_change:
@@ -145,8 +145,8 @@ class MembershipChanges:
     def promote_learners(self) -> None:
         """On the leader, propose at most one automatic learner promotion.
 
-        A learner must have caught up, unless it was an etcd voter and `Members.has_most_voters` holds. An etcd voter
-        may still vote in etcd, or roll back to it. Once it counts toward the quorum here, at most one of the two
+        A learner must have caught up, unless it was an etcd voter and `Members.has_most_voters` holds. etcd voters may
+        still vote in etcd, or roll back to it. Once they all count toward the quorum here, at most one of the two
         clusters can have a quorum.
         """
         members = self._membership.members
@@ -178,7 +178,7 @@ class MembershipChanges:
     async def spread_promotions(self, deadline: float) -> None:
         """Wait briefly until a quorum knows of the automatic promotions that this leader has applied.
 
-        Until then, the new voters can't elect a replacement for this node.
+        Until then, the new voters may be unable to elect a replacement for this node.
         """
         deadline = min(deadline, self._loop.time() + SPREAD_SECONDS)
         with suppress(NotApplied, OutcomeUnknown):
@@ -234,8 +234,8 @@ class MembershipChanges:
     async def _spread_commit(self, deadline: float) -> None:
         """Wait until a quorum of the current configuration has persisted the commit of the last change.
 
-        The leader proposes an empty entry, which each member persists together with the accompanying commit index.
-        Raises `OutcomeUnknown`.
+        The leader proposes an empty entry, which members persist together with the accompanying commit index. A leader
+        that removed itself waits for its removal to finish instead. Raises `OutcomeUnknown`.
         """
         # A leader that removed itself waits until a quorum has applied the removal.
         while not (self._removal.over.done() if self._removal.is_applied else self._try_propose_empty()):
