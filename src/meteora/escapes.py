@@ -7,7 +7,7 @@ r"""Unambiguous single-line display of keys and values, with control characters 
 | other unprintable characters | `\uNNNN`, `\UNNNNNNNN` |
 | a space in a key | `\x20` |
 
-Bash decodes all of these escapes inside `$'...'`.
+The escapes follow the syntax of `$'...'` in Bash.
 """
 
 

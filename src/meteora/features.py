@@ -30,9 +30,9 @@ Rules for changing the format of the log, the state, snapshots or peer messages:
 - Each format has a version constant next to its code: `PROTOCOL_VERSION` for peer messages, `BATCH_VERSION` for
   commands, `CONF_CHANGE_VERSION`, `MEMBERS_VERSION`, `SESSION_VERSION`, `USERS_VERSION`, `ROLLING_HASH_VERSION`, and
   `FORMAT_VERSION` for the state, snapshots, data directories with their log, and backups. On an unknown version, a node
-  stops or rejects the input, and keeps its data. There are two exceptions: all members of a release ignore membership
+  stops or rejects the input, and keeps its data. Exceptions include these: all members of a release ignore membership
   changes unknown to it, and unknown rolling hashes are not compared.
-- `tests/data/` has a sample of each on-disk format. The tests open all of them.
+- `tests/data/` holds samples of on-disk formats for the tests. Add a sample for each new format.
 """
 
 from typing import Final, NamedTuple
