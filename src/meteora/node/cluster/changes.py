@@ -19,7 +19,7 @@ from meteora.raft.errors import InvalidConfChange, ProposalDropped
 from meteora.raft.membership import Configuration
 
 PROMOTION_LAG_ENTRIES: Final = 100
-"""Maximum lag in entries at which automatic promotion considers a learner caught up. It allows for entries in flight."""
+"""Maximum lag in entries at which automatic promotion considers a learner caught up. Some may be in flight."""
 
 SPREAD_SECONDS: Final = 1.0
 """Timeout in seconds for a quorum to learn of a promotion. Listing members must also work without a quorum."""
