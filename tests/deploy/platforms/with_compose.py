@@ -131,7 +131,7 @@ def test_install_builds_once_and_forms_a_cluster(cluster: Cluster) -> None:
 def test_backups_hold_the_data(cluster: Cluster) -> None:
     cluster.run(runbook("Backups", slice(-1)))
     cluster.wait_for("docker compose logs archiver | grep 'took a base'")
-    assert "All files are intact" in cluster.run(runbook("Backups", slice(-1, None)))
+    assert "All needed files are intact" in cluster.run(runbook("Backups", slice(-1, None)))
     assert cluster.run("docker compose run --rm cli get --from-archive archive first") == "value"
 
 

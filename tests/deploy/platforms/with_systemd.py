@@ -76,7 +76,9 @@ def test_backups(hosts: Hosts) -> None:
     *runbook, check = steps(PAGE, "Backups")
     hosts.follow(runbook, BACKUP_PLACES)
     wait_until_archived(hosts, hosts.put(1, "backed up"))
-    assert re.search(r"03:15.*meteora-\w+\.backup.*All files are intact", hosts[2].wait_for(check.commands), re.DOTALL)
+    assert re.search(
+        r"03:15.*meteora-\w+\.backup.*All needed files are intact", hosts[2].wait_for(check.commands), re.DOTALL
+    )
 
 
 def test_timer_takes_the_backup_that_a_host_has_missed(hosts: Hosts) -> None:

@@ -1430,7 +1430,7 @@ def test_nobody_is_made_a_voter_who_has_yet_to_learn_that_it_was_let_in(tmp_path
             await one.node.membership_changes.make(change(ChangeKind.ADD_LEARNER, 2), soon())
             error = await error_of(one.node.membership_changes.make(change(ChangeKind.ADD_VOTER, 2), soon()))
             assert isinstance(error, ChangeRefused)
-            assert "node 2 has not received the entry that admitted it" in str(error)
+            assert "node 2 may not have received the entry that admitted it" in str(error)
             assert one.node.members.configuration.voters == {1}
 
     asyncio.run(run())
