@@ -120,7 +120,7 @@ class SpaceMonitor:
         """Log a failure to measure free space, once until a measurement succeeds."""
         if not self._has_measurement_failed:
             self._has_measurement_failed = True
-            _log.warning("can't measure free disk space: --min-free-bytes is not enforced", cause=cause)
+            _log.warning("can't measure free disk space: --min-free-bytes may not be enforced", cause=cause)
 
     def _note_report(self) -> None:
         if self._has_measurement_failed:
