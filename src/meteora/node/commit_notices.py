@@ -1,18 +1,18 @@
-"""Coalescing of commit notices: empty appends that only advance a follower's commit index.
+"""Coalescing of commit notices: empty appends that advance a follower's commit index.
 
 With sequential writes, notices and their responses would be nearly half of the leader's messages, and would compete
-with the next write. So the leader delays a notice briefly, because the next append carries the same commit index.
+with the next write. So the leader delays a notice briefly, because the next append also carries the commit index.
 
-No client waits for a delayed notice. A peer gets notices immediately:
+To avoid delaying clients, a peer gets notices immediately:
 
-- until it knows that its forwarded writes are committed;
+- from when its forwarded writes are appended until their commit index is sent to it;
 - while its acknowledgements indicate that it has watches. Clients that wait for a lock or an election also use watches.
 
-Other notices are sent after `HOLD_SECONDS` or with the next message. A newer notice replaces a delayed one. Releases up
-to 0.4.0 neither set nor read the watch flag, so notices to and from them are delayed despite watches.
+Other notices wait for up to `HOLD_SECONDS`, or for the next message to that peer. A newer append at the same log
+position replaces a delayed notice. Releases up to 0.4.0 neither set nor read the watch flag.
 
-A follower's response to a notice usually duplicates its last acknowledgement, and is then suppressed. If that
-acknowledgement was lost, the leader retries after each heartbeat.
+A follower's response to a notice usually duplicates its last acknowledgement, and is suppressed within `REPEAT_SECONDS`
+of it. If that acknowledgement was lost, the leader retries after a heartbeat.
 """
 
 import asyncio
@@ -27,8 +27,8 @@ a local client, six of seven notices were superseded within this time.
 """
 
 REPEAT_SECONDS: Final = 0.01
-"""Seconds for which a follower suppresses duplicate acknowledgements: longer than most commits, shorter than a
-heartbeat interval.
+"""Seconds for which a follower suppresses duplicate acknowledgements: longer than most commits, shorter than the
+default heartbeat interval.
 """
 
 HAS_WATCHES: Final = 1
@@ -81,7 +81,7 @@ class CommitNotices:
             self._due = self._loop.call_later(HOLD_SECONDS, self._release, transmit)
 
     def answers(self, messages: Iterable[Message], *, has_watches: bool) -> list[Message]:
-        """Filter the messages sent after persisting: drop duplicate acknowledgements and set the watch flag."""
+        """Return the messages to send after a log write: set the watch flag and drop recent duplicate acks."""
         now, to_send = self._loop.time(), []
         for message in messages:
             if not _is_acknowledgement(message):

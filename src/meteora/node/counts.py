@@ -1,4 +1,4 @@
-"""Counters of a node's work. `meteora.server.web.metrics` reads them for each scrape."""
+"""Counters of a node's work, for monitoring."""
 
 from dataclasses import dataclass, field
 from typing import Final
@@ -26,11 +26,11 @@ class NodeCounts:
     snapshots_not_sent: int = 0
     snapshots_installed: int = 0
     backup_sent_at: float = 0.0
-    """Unix time at which this node last finished sending a backup; 0 if never."""
+    """Unix time at which this node last finished sending a backup; 0 if it has sent none since startup."""
     apply_seconds: Histogram = field(default_factory=lambda: Histogram(DISK_SECONDS))
-    """Seconds to apply each batch of committed entries."""
+    """Seconds per batch of commands that the main loop applies, excluding long-running commands."""
     log_write_seconds: Histogram = field(default_factory=lambda: Histogram(DISK_SECONDS))
-    """Seconds per log write, including fsync. One write covers a whole batch of entries."""
+    """Seconds per log write, including fsync. One write can cover many entries."""
 
     def note_apply(self, seconds: float, writes: int) -> None:
         """Count a batch that was applied."""
@@ -57,7 +57,7 @@ class Load:
     commit_seconds: Histogram
     """Seconds per write to the state database."""
     puts: int
-    """Puts applied since startup or the last snapshot installation."""
+    """Puts applied to the versioned keyspace since startup or the last snapshot installation."""
     revisions: Revisions | None
     history_bytes: int
     history_seconds: float

@@ -128,17 +128,17 @@ class PeerInbox:
             self._main_loop.receive(messages)
 
     def reported(self, sender: int, report: bytes) -> None:
-        """Record a peer's state checksums."""
+        """Record the sender's state checksums, if it is a member."""
         if sender in self._membership.members.by_id:
             self._divergence.heard(sender, report)
 
     def disk_usage_reported(self, sender: int, usage: DiskUsage) -> None:
-        """Record a peer's disk usage."""
+        """Record the sender's disk usage, if it is a member."""
         if sender in self._membership.members.by_id:
             self._space.heard(sender, usage, asyncio.get_running_loop().time())
 
     def promises_reported(self, sender: int, instance_id: int, promises: Promises) -> None:
-        """Record the term and log position that a peer reports."""
+        """Record the sender's reported term and log position, if that instance is a member."""
         self._promises.note(sender, instance_id, promises)
 
     def offered(self, sender: int, term: int, manifest: bytes) -> IncomingSnapshot:

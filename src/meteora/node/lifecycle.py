@@ -25,7 +25,7 @@ class Lifecycle:
         self._give_up = give_up
         self._is_pass_due = False
         self.is_over = False
-        """Whether the node has stopped or failed. If so, it starts no new work."""
+        """Whether the node is stopping, has stopped or has failed."""
         self.failed: asyncio.Future[None] = loop.create_future()
         """The future that receives the node's fatal error."""
         self.tasks: set[asyncio.Task[Any]] = set()
@@ -34,7 +34,7 @@ class Lifecycle:
         """The waiters of `next_tick` in call order, which keeps simulations deterministic."""
 
     def ensure_running(self, *, may_be_applied: bool = False) -> None:
-        """Raise `NotApplied` if the node has stopped; `OutcomeUnknown` for a write that may have been sent before."""
+        """If the node has stopped, raise `OutcomeUnknown` with `may_be_applied`, and otherwise `NotApplied`."""
         if self.is_over:
             raise (OutcomeUnknown if may_be_applied else NotApplied)("the node is stopping: try another one")
 
@@ -45,7 +45,7 @@ class Lifecycle:
             self._loop.call_soon(self._pass)
 
     def pass_now(self) -> None:
-        """Run a pass immediately, unless one is already scheduled."""
+        """Run a main loop pass immediately, unless one is already scheduled or the node has stopped."""
         if not self._is_pass_due:
             self._pass()
 

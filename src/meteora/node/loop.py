@@ -1,23 +1,23 @@
 """The main loop of a node. Its order of steps underpins the safety guarantees.
 
-Each pass of `MainLoop.run_pass` does this:
+A pass of `MainLoop.run_pass` has these steps:
 
-1. **Receive** peer messages, propose queued writes, and request a read index for queued reads.
+1. **Receive** peer messages. If possible, propose queued writes and request a read index for queued reads.
 2. For each `Ready` from the core:
 
-   - **send** its messages, none of which depends on this node's disk;
-   - **persist** its entries and hard state with one fsync, off the event loop. Only then send the messages that depend
-     on them, and notify the core;
-   - **apply** its committed entries, which are durable locally, and complete their writes. An entry that would block
-     the event loop is applied in the background, and later entries wait.
+   - **send** the messages that don't depend on this node's disk;
+   - **persist** its entries and hard state, off the event loop. Only then send the messages that depend on them, and
+     notify the core;
+   - **apply** its committed entries, which are durable locally, and complete their writes. A long-running command is
+     applied in the background, and later entries wait.
 
 3. **Serve** the reads whose read index is applied.
 
-Requests that arrive in the same event loop iteration share one pass. During a log write, new requests wait for the next
-write. This group commit has no timers, so a single write never waits for a batch to fill. A command that needs its own
-entry still shares the log write.
+Requests that arrive in the same event loop iteration usually share one pass. During a log write, new client writes wait
+for a later one. This group commit has no timers, so a single write never waits for a batch to fill. A command that
+needs its own entry can still share the log write.
 
-An error in a pass or on the disk stops the node, because its state can no longer be trusted.
+An error in a pass or a log write stops the node, because its state can no longer be trusted.
 """
 
 import asyncio
@@ -61,8 +61,9 @@ from meteora.transport.interface import Transport
 
 MAX_UNAPPLIED_ENTRIES: Final = 1_000
 MAX_UNAPPLIED_BYTES: Final = 64 << 20
-"""Limits on committed but unapplied entries, above which the node drops appends and proposes no writes. The count limit
-applies only during a RocksDB write stall or a long-running command, and the byte limit only above `FEW_ENTRIES`.
+"""Limits on committed but unapplied entries, above which the node drops appends and proposes no client writes. The
+count limit applies only during a RocksDB write stall or a long-running command, and the byte limit only above
+`FEW_ENTRIES`.
 """
 
 APPLIED_AT_ONCE_BYTES: Final = 1 << 20
@@ -71,13 +72,13 @@ slow entry.
 """
 
 MIN_ENTRY_BYTES: Final = 1 << 10
-"""Minimum bytes charged per entry in a pass. Every selected entry has a cost, even if the pass runs out of time before
-applying it.
+"""Minimum bytes charged per command entry in a pass. Every selected entry has a cost, even if the pass runs out of time
+before applying it.
 """
 
 APPLYING_SECONDS = 0.01
-"""Seconds of applying after which further entries wait for the next pass. Even a small entry may delete a thousand
-keys.
+"""Seconds of applying a batch after which its remaining entries wait for the next pass. Even a small entry may delete a
+thousand keys.
 """
 
 PROPOSED_AT_ONCE: Final = 32
@@ -126,8 +127,8 @@ class MainLoop:
         self._to_apply: deque[Entry] = deque()
         self._to_apply_bytes = 0
         self._proposed_at_once = PROPOSED_AT_ONCE
-        """Adaptive limit on entries per proposal. It drops to the number that an interrupted batch applied (at least
-        1), and grows by one with each fully applied batch.
+        """Adaptive limit on entries per proposal, from 1 to `PROPOSED_AT_ONCE`. It is set to the number that an
+        interrupted batch applied, and grows by one with each fully applied batch.
         """
         self._left_to_apply_bytes = 0
         """Bytes of entries that this pass may still apply."""
@@ -147,7 +148,7 @@ class MainLoop:
         self.state_machine.abandon_long()
 
     async def join(self) -> None:
-        """Wait for the log write in progress, whose thread can't be interrupted."""
+        """Wait for any write started by `RaftLog.begin_append`, whose thread can't be interrupted."""
         await self._has_no_append.wait()
 
     def receive(self, messages: Sequence[Message]) -> None:
@@ -223,7 +224,7 @@ class MainLoop:
 
     @property
     def _applies_too_slowly(self) -> bool:
-        """Whether the apply backlog is too large. If so, the node drops appends and proposes no writes."""
+        """Whether the apply backlog is so large that the node drops appends and proposes no client writes."""
         count = len(self._to_apply)
         if count <= FEW_ENTRIES:
             return False

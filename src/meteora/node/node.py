@@ -86,7 +86,7 @@ class Node:
         """Counters of the node's work, for metrics."""
         self.events = RecentEvents()
         self.min_lease_seconds = math.ceil(1.5 * settings.election_seconds)
-        """The minimum lease TTL, long enough to survive an election."""
+        """The minimum TTL in seconds of a granted lease: 1.5 election timeouts, rounded up."""
         self._log = log
         self._state_machine = state_machine
         self._snapshots = snapshots
@@ -107,7 +107,7 @@ class Node:
         leadership_log = LeadershipLog(self.counts, self.events, raw.term)
         self.removal = OwnRemoval(lambda: leadership_log.has_known_leader)
         self.removed = self.removal.over
-        """Completes when this node has been removed and the cluster no longer needs it."""
+        """The future that completes when this node has been removed and may stop."""
         self._membership = Membership(
             raw,
             members,
@@ -390,8 +390,8 @@ class Node:
     ) -> asyncio.Future[T]:
         """Run a query as a linearizable read or, with `serializable`, on the current local state.
 
-        A slow query does not block other reads. Raises the query's `RequestError`, the errors of `get`, and
-        `ChangeRefused` if this node's keys have no revisions.
+        Raises the query's `RequestError`, the errors of `get`, and `ChangeRefused` if this node's keys have no
+        revisions.
         """
         self._lifecycle.ensure_running()
         result = self._reads.add_query(query, deadline, serializable=serializable, client=client)
@@ -399,7 +399,7 @@ class Node:
         return result
 
     def report_now(self, query: KeyspaceQuery[T]) -> T | None:
-        """Run a `report` query synchronously if it is small and its data is in memory. Otherwise return None.
+        """Run a `report` query synchronously. Return None if it is large, needs the disk or has a `RequestError`.
 
         All writes of an entry complete in one event loop iteration, so large ranges must queue with the other reads.
         """
@@ -472,7 +472,7 @@ class Node:
         self.leases.are_paused = self._state_machine.database.are_snapshots_urgent = is_withheld
 
     def note_address(self, peer: int, instance_id: int, raft_address: str) -> None:
-        """Connect to a peer at a discovered address."""
+        """Record a peer's discovered address, unless the node has stopped."""
         if not self._lifecycle.is_over:
             self._membership.note_address(peer, instance_id, raft_address)
 

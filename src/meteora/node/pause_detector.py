@@ -2,8 +2,8 @@
 
 Ticks come from an event loop timer, and a late timer fires only once. That is correct for elections: a paused node must
 not depose a leader whose heartbeats are still unread in its socket. It is unsafe for the leader lease: the leader would
-assume that no time has passed, and serve reads after being replaced. So with lease reads, a leader replays the missed
-ticks before its core serves any read.
+assume that no time has passed, and could serve reads after being replaced. So with lease reads, a leader replays missed
+ticks, up to half an election timeout, before its core serves a read.
 
 The node must read the clock after receiving the requests that it serves under the lease.
 """
@@ -24,7 +24,7 @@ class PauseDetector:
         self._ticked_until += self._tick_seconds
 
     def take_missed_ticks(self) -> int:
-        """Return the number of missed ticks and reset it. The caller replays them."""
+        """Return the number of missed ticks and reset it."""
         owed = max(0, int((self._clock() - self._ticked_until) / self._tick_seconds))
         self._ticked_until += owed * self._tick_seconds
         return owed

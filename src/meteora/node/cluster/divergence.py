@@ -1,18 +1,18 @@
-"""Divergence detection: members exchange state checksums, and a diverged member stops.
+"""Divergence detection: members exchange state checksums, so that a diverged member can stop.
 
-Applying the same log must give the same state on every machine. After a bug or memory corruption, members would
-otherwise silently return different results for the same read.
+Applying the same log must give the same state on every machine. Without this check, a bug or memory corruption could
+make members silently return different results for the same read.
 
-Once a second, each member sends its latest checkpoints (`meteora.state.checksum`) to all peers. Each member decides
-only for itself, so one member's wrong decision can't stop another:
+About once a second, each member sends its latest checkpoints (`meteora.state.checksum`) to its peers. Each member
+decides only for itself, so one member's wrong decision can't stop another. After a mismatch:
 
 - If a quorum agrees on a different checksum, the member stops.
-- If all voters have reported and no checksum has a quorum, the members that differ from the leader stop. With two
-  voters, that is the follower.
-- Otherwise the member logs the mismatch and waits for more reports.
+- If all voters have reported, no checksum has a quorum and a leader is known, the members that differ from the leader
+  stop. With two voters, that is the follower.
+- Otherwise the member logs the mismatch and keeps running.
 
-The state at a given index never changes, so reports need no term or timestamp. Lost, delayed and duplicate reports are
-harmless.
+The state at a given index never changes, so reports need no term or timestamp. Lost, delayed and duplicate reports
+cause no false alarm.
 """
 
 from collections.abc import Mapping, Sequence
@@ -59,7 +59,7 @@ class DivergenceAlarm:
     def compare(self, own: Sequence[Checkpoint], configuration: Configuration, leader_id: int) -> None:
         """Compare the reported checksums with this node's own.
 
-        Raises `StateDiverged` if this node is the one that has diverged.
+        Raises `StateDiverged` if the reports show that this node is the one that has diverged.
         """
         self._heard = {
             each: peer_checksums for each, peer_checksums in self._heard.items() if each in configuration.members

@@ -21,7 +21,7 @@ _log = get_logger("node")
 
 
 class LeadershipLog:
-    """Logging of leader changes: one line with the reason when a leader is lost, and one for the next leader."""
+    """Logging of leader changes, and of the likely reason when no leader is known."""
 
     def __init__(self, counts: NodeCounts, events: RecentEvents, term: int) -> None:
         """Also record leader changes in `counts` and `events`."""
@@ -33,7 +33,7 @@ class LeadershipLog:
         self._is_search_logged = False
 
     def note(self, now: View) -> bool:
-        """Record a changed view. Return whether it shows a newly elected leader."""
+        """Record a changed view. Return whether it has a leader, and the leader or the term has changed."""
         before, self.last = self.last, now
         is_elected = now[1] != 0 and now[:2] != before[:2]
         self.has_known_leader |= now[1] != 0
@@ -87,12 +87,12 @@ class Leadership:
         self._loop = asyncio.get_running_loop()
 
     def has_new_leader(self) -> bool:
-        """Return whether this node has learned of a newly elected leader since the last call."""
+        """Return whether a leader is known, and the known leader or the term has changed since the last call."""
         now = (self._raw.term, self._raw.leader_id, self._raw.role)
         return now != self._log.last and self._log.note(now)
 
     def hears(self, peer: int) -> bool:
-        """Return whether this leader has heard from `peer` within the last one to two election timeouts."""
+        """Return whether this node is the leader and considers `peer` active (see `RawNode.heard`)."""
         return peer in self._raw.heard
 
     def count_silence(self) -> None:
@@ -113,7 +113,7 @@ class Leadership:
         return True
 
     def why_unanswered(self) -> str:
-        """Return the reason for a request timeout, as an error message prefix."""
+        """Return the likely reason for a request timeout, as an error message prefix."""
         if self._lifecycle.is_over:
             return "the node is stopping"
         if self._raw.leader_id:
@@ -123,7 +123,7 @@ class Leadership:
     # Transfer
 
     def best_successor(self, is_fit: Callable[[int], bool] = lambda _: True) -> int:
-        """Return the active, eligible voter with the longest log, preferring responsive ones; 0 if there is none."""
+        """Return another active, eligible voter, or 0. Prefer responsive voters, then the highest match index."""
         status, responsive = self._raw.status(), self._raw.responsive
         others = status.configuration.voters - {self._node_id}
         alive = [peer for peer in sorted(others) if peer in responsive or status.peers[peer].recent_active]

@@ -27,7 +27,7 @@ MAX_REMOVED = 1_000
 """Maximum former members on record. Older ones are not recognized as removed when they connect."""
 
 ABSENT: Final = ("etcd:",)
-"""The `client_urls` marker of an etcd voter that has not joined during an in-place migration. No node can advertise it.
+"""The `client_urls` marker of an etcd voter that has not joined during an in-place migration.
 
 A member that joins before its promotion keeps the marker after its own URLs until it is promoted.
 """
@@ -48,7 +48,7 @@ class Member(NamedTuple):
     """Whether the learner is promoted automatically once it has caught up."""
     name: str = ""
     client_urls: tuple[str, ...] = ()
-    """The URLs that the member advertises; empty if `kv_address` is sufficient."""
+    """The member's recorded client URLs, if any. The `ABSENT` marker may follow them."""
     moved_from: str = ""
     """The Raft address that an operator has replaced, kept until the member advertises a different one."""
 
@@ -66,7 +66,7 @@ class Member(NamedTuple):
         return self.promote and self.client_urls[-1:] == ABSENT
 
     def promoted(self) -> "Member":
-        """Return this record without the markers of a pending promotion."""
+        """Return this record as it is after the promotion. A placeholder keeps its `ABSENT` marker."""
         has_joined = self.is_uncounted and not self.is_absent
         return self._replace(promote=False, client_urls=self.client_urls[:-1] if has_joined else self.client_urls)
 

@@ -149,7 +149,7 @@ class Membership:
         return self._addresses.replaced
 
     def note_address(self, sender: int, instance_id: int, raft_address: str) -> None:
-        """Connect to a peer at its advertised or discovered address."""
+        """Record a peer's advertised or discovered address, and update the transport's peers."""
         self._addresses.stated(sender, instance_id, raft_address)
         self._connect()
 

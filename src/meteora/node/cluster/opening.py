@@ -1,10 +1,10 @@
 """The gate that keeps a new member closed to clients until it has caught up.
 
-A new member replays the log and passes through outdated states: keys without access control, old passwords, former
-members. It opens once it has applied a read index obtained after its start.
+A new member can pass through outdated states while it catches up: keys without access control, old passwords, former
+members. It opens only after it has applied a read index obtained after its start.
 
-The opening is persisted in the data directory before any client is served, so a restart neither opens nor closes a
-member. Only an upgrade can close a member again, if the earlier release crashed before flushing the member's admission.
+The member records this in its data directory before it opens, so it normally stays open after a restart. See
+`meteora.node.disk.belonging` for the cases in which startup closes it again.
 """
 
 import asyncio
@@ -28,10 +28,10 @@ class Opening:
         note_caught_up: Callable[[], Awaitable[bool]] | None,
         is_swapping: Callable[[], bool],
     ) -> None:
-        """Start closed if `note_caught_up` is given, which is only the case for a new member.
+        """Start closed if `note_caught_up` is given.
 
-        `note_caught_up` returns False if the node stops. `catch_up` is `Node.catch_up`. `is_swapping` returns True
-        until all etcd voters of an in-place migration are promoted. An empty directory can join before that.
+        `note_caught_up` returns whether the node may open. `catch_up` is `Node.catch_up`. `is_swapping` returns True
+        while etcd voters of an in-place migration await promotion. A new node can join during that time.
         """
         self.is_open = note_caught_up is None
         """Whether the node is open to clients. Once True, it stays True for this run."""

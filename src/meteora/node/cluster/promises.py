@@ -1,14 +1,15 @@
-"""Tracking of members' promises, which lets a node detect that its data directory is an old copy.
+"""Tracking of acknowledged terms and entries, with which a node can detect an outdated data directory.
 
 Raft relies on each member to keep its promises: its term, its vote, and the entries that it has acknowledged. An old
-copy of a directory has lost some of them and can't detect that locally. So each node records its peers' promises:
+copy of a directory may lack some of them, and the node can't detect that locally. So each node records its peers' terms
+and log positions:
 
-- Every member reports its own promises on each tick at which they have advanced.
-- A leader also sees every acknowledgement.
+- Every member reports its term and applied index on each tick at which they have advanced.
+- A leader also records its followers' match indexes.
 
-When a peer opens a stream, the node returns that peer's promises. The peer checks them against its disk before it sends
-anything. Promises are monotonic and made only after fsync, so an intact directory passes every check, even against a
-stale or delayed record.
+When a node accepts a peer's stream, it returns that peer's promises. The peer checks them against its own term and log
+before it sends Raft messages. Promises are monotonic and made only after fsync, so an intact directory passes every
+check, even against a stale or delayed record.
 """
 
 from collections.abc import Callable

@@ -19,7 +19,7 @@ WARN_AFTER_TIMEOUTS: Final = 5
 """Election timeouts without a leader before the first warning. An election usually takes one or two."""
 
 REPEAT_SECONDS: Final = 60.0
-"""Seconds between two warnings."""
+"""Minimum seconds between warnings during one period without a leader."""
 
 _log = get_logger("node")
 

@@ -1,7 +1,7 @@
 """The releases that members report when they open their streams, and the resulting feature level.
 
-A member supports a level only if it has reported so itself, during this run of this node, with the instance id in the
-membership record. The level is not raised while any member's release is unknown.
+A member counts as supporting a level only if it has reported so itself, during this run of this node, with the instance
+id in the membership record. The leader proposes no higher level while any member's release is unknown.
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from meteora.state.command import encode_batch, raise_level
 from meteora.state.machine import StateMachine
 
 MAX_UNKNOWN: Final = 64
-"""Maximum non-members whose release is tracked. Beyond this limit, the node drops all of them."""
+"""The number of tracked releases beyond the member count at which the node forgets those of non-members."""
 
 _log = get_logger("node")
 

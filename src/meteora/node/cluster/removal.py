@@ -50,7 +50,7 @@ class OwnRemoval:
         self.is_applied = False
         """Whether this node has applied its removal."""
         self.over: asyncio.Future[Removal] = self._loop.create_future()
-        """Completes when this node has been removed and the cluster no longer needs it."""
+        """The future that completes when this node has been removed and may stop."""
 
     def apply(self) -> None:
         """Note that this node has applied its removal."""

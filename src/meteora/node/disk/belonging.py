@@ -1,17 +1,17 @@
 """Checks that the state and the log in a data directory belong together.
 
 A state can be intact and still come from another cluster, because operators copy `kv/` or restore parts of a directory.
-Index and term prove little, since all clusters count from 1. But instance ids are random, and a state records those of
-its members. So a state that contains this directory's instance id belongs to it.
+Index and term prove little, since clusters use the same numbers. But instance ids are random, and a state records those
+of its members. So a state that contains this directory's instance id is assumed to be from the same cluster.
 
-Only a new member's state lacks its own instance id. Before it opens, the member flushes a state with the id and writes
-a marker to its directory. Startup also writes the marker if it finds such a state. From then on, any state next to a
-compacted log must contain the id. Before that, local data may be inconclusive, and the peers decide
+A new member's state lacks its own instance id at first. Before it opens to clients, the member flushes a state with the
+id and writes a marker to its directory. Startup also writes the marker if it finds such a state. From then on, any
+state next to a compacted log must contain the id. Before that, local data may be inconclusive, and the peers decide
 (`meteora.server.start.confirmation`).
 
 Earlier releases write no such marker, and after a crash an open member's admission may be only in the log. Releases up
-to 0.4.0 also neither mark new members nor write `promises`. Startup creates that file, after marking the member as new
-if its state lacks its instance id.
+to 0.4.0 also neither mark new members nor write `promises`. Startup tries to create that file, after marking the member
+as new if its replayed state lacks its instance id.
 """
 
 from collections.abc import Iterable
@@ -36,7 +36,7 @@ FOREIGN: Final = "this state does not belong to the log: it has the members of a
 
 
 def ensure_own_state(directory: DataDirectory, log: RaftLog, state_machine: StateMachine) -> None:
-    """Raise `Corruption` if the state does not belong to the log. Blocks."""
+    """Raise `Corruption` if local data shows that the state does not belong to the log. This call blocks."""
     path, index, term = state_machine.database.path, state_machine.applied_index, state_machine.applied_term
     if index and log.term(index) != term:
         raise Corruption(
@@ -53,10 +53,12 @@ def ensure_own_state(directory: DataDirectory, log: RaftLog, state_machine: Stat
 
 
 def note_unconfirmed_members(directory: DataDirectory, log: RaftLog, stored: bytes) -> None:
-    """Keep the member closed if only its peers can confirm the state. Blocks. Raises `DataDirectoryError`.
+    """Keep the member closed to clients if only its peers can confirm the state.
 
-    `stored` is the membership record on disk. Call this before the replay, which adds genuine members even to a foreign
-    state. For the same reason, unconfirmed members from an earlier start are kept.
+    `stored` is the membership record on disk. The caller must run this before the replay, which adds genuine members
+    even to a foreign state. For the same reason, unconfirmed members from an earlier start are kept.
+
+    This call blocks. Raises `DataDirectoryError`.
     """
     assert directory.identity is not None
     members = Members.decode(stored)
@@ -67,7 +69,7 @@ def note_unconfirmed_members(directory: DataDirectory, log: RaftLog, stored: byt
 
 
 def mark_directory(directory: DataDirectory, stored: bytes, replayed: bytes) -> None:
-    """Persist whether the member is new, for later starts. Blocks. Raises `DataDirectoryError`.
+    """Persist whether the member is new, for later starts. This call blocks. Raises `DataDirectoryError`.
 
     `stored` is the membership record on disk, and `replayed` is the record after the log replay.
     """
@@ -81,7 +83,7 @@ def mark_directory(directory: DataDirectory, stored: bytes, replayed: bytes) -> 
 
 
 def end_catch_up(directory: DataDirectory, members: Members) -> None:
-    """Persist that a new member has caught up. Blocks.
+    """Persist that a new member has caught up. This call blocks.
 
     Raises `Corruption` if the flushed `members` still lack its instance id.
     """
@@ -102,7 +104,7 @@ def is_foreign(
     root: Path,
     vote: int = 0,
 ) -> bool:
-    """Return whether a state with `members` is from a different history than the log.
+    """Return whether local data shows that a state with `members` is from a different history than the log.
 
     The log starts at `first_index`, and `vote` is from its hard state. `entries` is read only if the state lacks the
     instance id of the data directory at `root`.

@@ -1,8 +1,8 @@
-"""Raft log compaction: drops entries that the flushed state covers, unless followers may need them.
+"""Raft log compaction, which drops old entries that the flushed state covers.
 
-The log keeps `catchup_entries` before the flushed index, but reaches back at most `KEPT_FLUSHES` state flushes. It also
-keeps the entries after a snapshot that is being created or is cached for sending. A node that is low on disk space
-keeps no entries for followers that are down, provided that it has space for a snapshot.
+For slow followers, the log normally keeps `catchup_entries` before the flushed index, limited by `KEPT_FLUSHES`. A node
+that is low on disk space may drop those entries early. The log also keeps the entries after a snapshot that is being
+created or is cached for sending.
 """
 
 import asyncio
@@ -15,9 +15,7 @@ from meteora.state.database import StateDatabase
 from meteora.storage.raft_log import RaftLog
 
 KEPT_FLUSHES: Final = 8
-"""Number of state flushes for which catch-up entries are kept, because entries can be large. A flush is due after half
-of `REPLAY_BOUND_BYTES`, so this is about 256 MiB of entries.
-"""
+"""The number of recent state flushes to which catch-up entries are limited, because entries can be large."""
 
 LOG_BYTES_PER_FLUSH: Final = 64 * 1024 * 1024
 """Bytes written to the log that also trigger a state flush. Even the smallest log write uses 4 KiB."""
@@ -48,7 +46,7 @@ class Compaction:
     def begin(self, unneeded_index: int = 0) -> None:
         """Start the background task unless it is already running.
 
-        Followers don't need the entries up to `unneeded_index`.
+        Entries up to `unneeded_index` need not be kept for followers.
         """
         if not self._is_in_progress:
             self._is_in_progress = True

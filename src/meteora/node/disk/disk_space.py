@@ -1,12 +1,13 @@
 """Disk space alarms: the storage quota and the minimum free space.
 
-A member with either limit measures its disk once a second and reports the result to its peers. While a voter is low on
-space, all members reject puts, except those that may use the reserve (`RESERVE_BYTES`). Reads and deletes continue.
+A member with either limit measures its usage about once a second and reports the result to its peers. A member that
+knows of a voter's alarm rejects puts, except those that may use the reserve (`RESERVE_BYTES`). An alarm does not block
+reads or deletes.
 
 Rules:
 
-- The node that receives a put accepts or rejects it before proposing it. Replicas apply every committed entry
-  regardless of space, so they can't diverge.
+- The node that receives a put accepts or rejects it before proposing it. Replicas apply committed entries regardless of
+  alarms, so an alarm can't make them diverge.
 - A measured alarm clears automatically, with hysteresis to prevent flapping.
 - If free space can't be measured, the last value stays in effect. The next write shows whether the disk has failed.
 - A member's report expires after `FORGOTTEN_SECONDS`, because a member that is down needs no space.
@@ -48,8 +49,8 @@ SMALL_DISK_SHARE: Final = 4
 """Divisor of the disk size that caps the default minimum free space on small disks."""
 
 RESERVE_BYTES: Final = 256 << 20
-"""Bytes above the quota for writes that help to free space, such as claiming a job. This exceeds one second of writes,
-by which a store can overshoot its quota. Such writes may also use half of the minimum free space.
+"""Bytes above the quota for writes that help to free space, such as claiming a job. This should exceed one second of
+writes, by which a store can overshoot its quota. Such writes may also use half of the minimum free space.
 """
 
 _RAISED: Final = "a client has raised an alarm through etcd's API: clear it with etcdctl alarm disarm"
@@ -93,7 +94,7 @@ class SpaceMonitor:
 
     @property
     def is_disk_bounded(self) -> bool:
-        """Whether a minimum free space is enforced."""
+        """Whether the minimum free space check is enabled."""
         return self._min_free_bytes != 0
 
     def is_due(self, now: float) -> bool:
@@ -129,12 +130,12 @@ class SpaceMonitor:
 
     @property
     def is_short(self) -> bool:
-        """Whether this node is over its quota or low on disk space."""
+        """Whether this node has crossed its quota or minimum free space, and has not yet recovered."""
         return self.own.is_over_quota or self.own.is_disk_low
 
     @property
     def is_voter_short(self) -> bool:
-        """Whether any voter is known to be over its quota or low on disk space."""
+        """Whether any voter is known to have a quota or disk space alarm."""
         return any(alarm.shortage is not Shortage.RAISED for alarm in self.alarms)
 
     @property
@@ -203,7 +204,7 @@ class SpaceMonitor:
 
     @property
     def has_reserve(self) -> bool:
-        """Whether all voters have reserve left for writes that free space. False during a client-raised alarm."""
+        """Whether every voter with an alarm has reserve space left. False during a client-raised alarm."""
         for node_id, shortage, _ in self.alarms:
             if shortage is Shortage.RAISED:
                 return False

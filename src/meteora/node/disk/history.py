@@ -1,7 +1,7 @@
 """Automatic history compaction: the leader compacts revisions that are past the retention.
 
-The leader compacts further while the history uses more than a quarter of the quota or would fill it. While a voter is
-short of space, it keeps only the last few seconds, because a delete frees space only after compaction.
+The leader may compact further while the history uses more than a quarter of the quota or would fill it. While a voter
+is short of space, the leader keeps only the last few seconds, because a delete frees space only after compaction.
 """
 
 import math
@@ -19,7 +19,7 @@ that reads must skip until the next RocksDB compaction.
 """
 
 QUOTA_SHARE: Final = 4
-"""Ratio of the quota to the maximum history size."""
+"""Ratio of the quota to the soft limit on the history size."""
 
 FILLED_SHARE: Final = 0.95
 LEAST_SHARE: Final = 0.01
@@ -29,7 +29,7 @@ SHORTAGE_SECONDS: Final = 2.0
 """Seconds of history kept during a space shortage, so that watches and responses can still read deleted values."""
 
 DROP_SECONDS: Final = 5.0
-"""Seconds of space shortage with an empty history after which the compacted revision's own events are also dropped."""
+"""Seconds of space shortage with an empty history after which the compacted revision's events may be dropped."""
 
 
 class History:

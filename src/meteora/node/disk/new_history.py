@@ -1,6 +1,6 @@
 """Conversion of a stopped node's data to a new cluster, for restore, recovery and in-place migration.
 
-All changes are log entries, so the state remains a function of the log. After a crash, the caller repeats the whole
+This module changes the state by appending and applying log entries. After a crash, the caller must repeat the whole
 operation.
 """
 
@@ -50,9 +50,9 @@ async def begin_history(
 async def continue_history(
     log: RaftLog, state_machine: StateMachine, node_id: int, members: Mapping[int, Member]
 ) -> None:
-    """Durably add members to a state that has none: this node as a voter, the rest as announced learners.
+    """Durably add members to a state that has none: this node as a voter, the rest as learners.
 
-    The revision is unchanged. Blocks the event loop. Raises `StorageError`.
+    The revision is unchanged. This call blocks the event loop. Raises `StorageError`.
     """
     commit = partial(_commit, log, state_machine, log.hard_state.term + 1)
     for each in (node_id, *sorted(members.keys() - {node_id})):

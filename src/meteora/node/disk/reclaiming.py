@@ -1,11 +1,11 @@
 """Scheduling of manual RocksDB compactions, which reclaim the space of deleted data.
 
-RocksDB compacts automatically only while it receives writes. A compaction can rewrite the whole state, so the node
-waits until history sweeps have removed enough data. The threshold drops as space runs out.
+RocksDB's automatic compactions are driven by writes. A manual compaction can rewrite the whole state, so the node
+normally waits until enough history has been removed. The threshold drops as space runs out.
 
-Scans must skip every tombstone in their range until it is compacted. So a large number of deletions also triggers a
-compaction, of all records except large values and lease keys. That also rewrites unchanged keys, so it waits until the
-deletions, or the scan time lost to them, justify its size.
+Scans must skip the tombstones in their range until those are compacted. So many deletions can also trigger a
+compaction, of the records from the `DELETED` prefix on. That also rewrites unchanged keys, so it waits until the number
+of deletions, or the scan time lost to them, justifies the cost.
 """
 
 import asyncio
@@ -21,14 +21,16 @@ from meteora.state.machine import StateMachine
 
 LEAST_REMOVED_BYTES: Final = 1 << 20
 REMOVED_SHARE: Final = 1 / 4
-"""Removed history that triggers a RocksDB compaction, as a fraction of the stored bytes."""
+"""Removed history that normally triggers a RocksDB compaction: this fraction of the stored bytes, but at least
+`LEAST_REMOVED_BYTES`.
+"""
 
 NEAR_QUOTA: Final = 0.9
 REMOVED_SHARE_NEAR_QUOTA: Final = 1 / 100
 """The lower threshold that replaces `REMOVED_SHARE` once the state exceeds `NEAR_QUOTA` of the quota."""
 
 PAUSE_FACTOR: Final = 9
-"""Pause after a full compaction, as a multiple of its duration. In a space shortage, the pause is one second."""
+"""Pause between full compactions, as a multiple of the last one's duration. It does not apply in a space shortage."""
 
 MANY_DELETIONS: Final = 5_000
 """Minimum tombstones that justify a compaction. A scan skips this many in 2 ms."""

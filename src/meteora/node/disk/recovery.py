@@ -1,10 +1,10 @@
 """Startup recovery, which makes the state consistent with the log before the node participates.
 
 The state machine has no write-ahead log of its own, so after a crash it may lag behind the commit index. Entries up to
-the persisted commit index are replayed before the core starts, so the core never needs old entries in memory.
+the persisted commit index are replayed before the core starts, so the core need not load them.
 
-A node applies a membership or permission change only after it has persisted the commit. So a restart never restores an
-earlier membership or a revoked permission.
+A running node applies a membership or permission change only after it has persisted the commit, so a restart does not
+undo the change. Changes that affect only tokens are exempt.
 """
 
 from collections.abc import Iterable, Iterator
@@ -17,7 +17,7 @@ from meteora.state.machine import StateMachine
 from meteora.storage.raft_log import RaftLog
 
 REPLAY_BATCH_BYTES = 4 << 20
-"""Bytes of entries per replay batch, which bounds memory use."""
+"""Target bytes of entries per replay batch, to limit memory use."""
 
 
 async def create_cluster(log: RaftLog, node_id: int, member: Member, level: int) -> None:
@@ -36,9 +36,9 @@ async def create_cluster(log: RaftLog, node_id: int, member: Member, level: int)
 
 
 def replay(log: RaftLog, state_machine: StateMachine) -> int:
-    """Apply the committed entries that the state machine lacks, and return their number. Blocks.
+    """Apply the committed entries that the state machine lacks, and return their number. This call blocks.
 
-    Raises `Corruption` or `InvariantViolation` if the log and the state are inconsistent.
+    Raises `Corruption` or `InvariantViolation` if it finds the log and the state inconsistent.
     """
     committed = log.hard_state.commit
     ensure(committed <= log.last_index(), f"entry {committed} was committed, but the log ends at {log.last_index()}")
@@ -52,13 +52,13 @@ def replay(log: RaftLog, state_machine: StateMachine) -> int:
 
 
 def apply_entries(entries: Iterable[Entry], state_machine: StateMachine) -> None:
-    """Apply the entries after the applied index, whether or not they are committed. Blocks."""
+    """Apply `entries`, committed or not. They must follow the applied index. This call blocks."""
     for run in _runs(entries):
         _apply(run, state_machine)
 
 
 def members_at_end(log: RaftLog, members: Members, applied_index: int) -> Members:
-    """Return the membership at the end of the log, including uncommitted entries. Blocks.
+    """Return the membership at the end of the log, including uncommitted entries. This call blocks.
 
     `members` is the membership at `applied_index`. Raises `Corruption`.
     """
@@ -74,7 +74,7 @@ def members_after(entries: Iterable[Entry], members: Members) -> Members:
 
 
 def entries_between(log: RaftLog, low: int, high: int) -> Iterator[Entry]:
-    """Yield the entries low <= index < high; blocks."""
+    """Yield the entries with `low <= index < high`, using blocking reads."""
     while low < high:
         entries = log.read(low, high, REPLAY_BATCH_BYTES)
         yield from entries

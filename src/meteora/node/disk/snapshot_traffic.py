@@ -1,8 +1,8 @@
 """The link between snapshot transfers and the Raft core.
 
-The leader's core identifies peers that need compacted entries, and the node sends each of them a snapshot. The receiver
-first builds a durable state from the snapshot, and only then passes the snapshot message to its core. The core decides
-whether to install that state.
+The leader's core identifies peers that need compacted entries, and the node sends each of them a snapshot. A receiver
+that accepts the transfer first builds a durable state from the snapshot, and then passes the snapshot message to its
+core. The core decides whether to install that state.
 """
 
 import asyncio
@@ -84,7 +84,7 @@ class SnapshotSending:
             return False
 
     async def _sent_to(self, peer: int, source: SnapshotSource, transport: Transport) -> bool:
-        """Transfer the snapshot. Return False if the peer no longer needs it. Raises `SnapshotNotSent`."""
+        """Transfer the snapshot. Return False if the core no longer wants it sent. Raises `SnapshotNotSent`."""
         message = self._raw.snapshot_started(peer, _snapshot_of(source.manifest))
         if message is None:
             return False

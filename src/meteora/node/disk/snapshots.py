@@ -1,8 +1,8 @@
 """A node's outgoing and incoming snapshots.
 
-A snapshot is created when a peer needs compacted entries, and is shared by all such peers. It is kept for
-`KEEP_SECONDS` after its last transfer, so that an interrupted transfer can resume. While it exists, the log keeps the
-entries after it, which the receivers need next.
+A snapshot is created when a peer needs compacted entries, and can be shared by such peers. It is normally cached for
+`KEEP_SECONDS` after its last transfer, so that an interrupted transfer can resume. While it is cached, log compaction
+keeps the entries after it, which the receivers need next.
 
 A node receives one snapshot at a time. A later leader's snapshot supersedes an incomplete one, because the old sender
 may be partitioned or paused while the cluster needs this node. So does a new offer from the same leader, which means
@@ -194,7 +194,7 @@ class Incoming:
             yield
 
     async def finish(self) -> None:
-        """Hand the complete snapshot to the node, and wait until the node has processed it."""
+        """Pass the complete snapshot to the `take` callback, and wait for that callback."""
         self.is_taken = True
         await self._take(self._receiver.take())
 
@@ -253,7 +253,7 @@ class Snapshots:
     """A node's snapshot operations. The callers decide when to run them."""
 
     def __init__(self, root: Path, log: RaftLog, state_machine: StateMachine, disk: DiskThread) -> None:
-        """Keep snapshots under the data directory `root`, and do their I/O on the thread `disk`."""
+        """Keep snapshots under the data directory `root`. Transfers do their file I/O on the thread `disk`."""
         self.outgoing = OutgoingSnapshots(root, state_machine, disk)
         self.incoming = IncomingSnapshots(root, disk)
         self._root = root

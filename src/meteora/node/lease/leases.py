@@ -4,22 +4,24 @@ A *record* is a log entry that stores a lease's remaining TTL, like etcd's lease
 
 Rules:
 
-- No lease expires early. A renewal extends the lease on arrival, and is acknowledged after a ReadIndex round that
-  started later. So a deposed leader acknowledges no renewal.
-- A renewal does not wait for unrelated entries, because a large delete could outlast the lease.
+- A lease must not expire early. A renewal extends the lease on arrival, and is acknowledged only after a later read
+  index request confirms the leadership.
+- A renewal normally does not wait for entries to be applied, because a large delete could outlast the lease. It may
+  wait if an unapplied entry could grant or revoke that lease.
 - A renewal writes nothing to the log, unless the lease has a record. Then a command clears the record before the
   renewal is acknowledged.
-- An expired lease is never revived. Until the outcome is known, its owner gets `UNDECIDED`, which means "retry".
-- A new leader takes over the leases once it has applied an entry of its own term, and thus all decisions of earlier
-  leaders. Each lease gets its recorded remaining TTL, or else its full TTL.
-- Every node counts a recorded TTL down from when it applies the record, so a leader change does not extend it. That is
-  safe because no leader acknowledges a renewal while the record exists.
-- The lease clock stops while this process is paused, no leader is known, or leases are paused, because owners can't
-  renew then.
-- Time in a term counts only up to the leader's last message or, on the leader, while a quorum responds. A node detects
-  lost contact late, so it rewinds the lease clock when the term ends.
+- A leader does not renew a lease that has expired in its term. Until the outcome is known, renewals return `UNDECIDED`,
+  which means "retry".
+- A new leader takes over the leases once it has applied an entry of its own term, and thus all committed decisions of
+  earlier leaders. Each lease starts from its recorded remaining TTL, or else its full TTL.
+- A running node counts a recorded TTL down from when it applies the record, so it can continue the countdown as leader.
+  That is safe because no leader acknowledges a renewal while the record exists.
+- The lease clock stops while no leader is known or leases are paused, because owners can't renew then. A pause of this
+  process counts for at most one election timeout.
+- A node detects lost contact late. So when the term or the leader changes, it rewinds the lease clock to its last
+  contact with the leader or, on the leader, with a quorum.
 
-All work is done in batches, since there may be many thousands of leases.
+Leases are checked, recorded and expired in batches, since there may be many thousands of them.
 """
 
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
@@ -47,13 +49,13 @@ LEASES_PER_BATCH: Final = 2_000
 """Maximum leases checked per batch, and maximum taken over. A batch takes a few milliseconds."""
 
 EXPIRED_PER_COMMAND: Final = 50
-"""Maximum leases that one command expires. Applying it blocks the event loop for a few milliseconds."""
+"""Maximum leases that one command expires, to limit the time needed to apply it."""
 
 RECORDED_AT_ONCE: Final = 500
 """Maximum remaining TTLs that one command records."""
 
 AMPLE_TTL_SECONDS: Final = 3
-"""The shortest TTL that has over a second left when the remaining time is first recorded."""
+"""The shortest TTL that normally has over a second left when the remaining time is first recorded."""
 
 SLOW_LOG_SECONDS: Final = 0.5
 """Seconds from appending an entry to applying it, above which the log counts as slow."""
@@ -90,7 +92,7 @@ class Leases:
         """The lease clock at the last tick."""
         self._leadership = (raw.term, raw.leader_id)
         self._last_contact_at = 0.0
-        """The lease clock time up to which owners could certainly renew under `_leadership`."""
+        """The lease clock time of the last contact with the leader or, on the leader, with a quorum."""
         self._term = 0
         """The term in which this node took over the leases; 0 if it does not manage them."""
         self._times = LeaseTimes(0.0)

@@ -1,14 +1,15 @@
 """The leader's in-memory timer wheel for lease expiry.
 
-This module reads no clock: the caller passes the time in seconds. A renewal only updates the expiry time. Each lease
-waits in the slot of its next event: expiry, or recording its remaining TTL. When the slot fires, a lease that is not
-due moves to a later slot. A removed lease stays in its slot until then, at most a minute.
+This module reads no clock: the caller passes the time in seconds. A renewal only updates the expiry time. A lease is
+scheduled in the slot of its next event: expiry, or a checkpoint that records its remaining TTL. When the slot fires, a
+lease that has not expired is rescheduled. A removed lease stays in its slot until then.
 
-After a short term, the next term may also end before a record is normally due. So the new leader records unrenewed
-leases immediately, and then at doubling intervals.
+After a short term, the next term may also end before a checkpoint is normally due. So the new leader checkpoints
+unrenewed leases early, at intervals that double up to the normal one.
 
-While the log is slow, a renewal would wait a long time for the entry that clears a record. So the leader then postpones
-records, once its term has outlasted the lease's TTL. An unrenewed lease can't survive two such terms.
+While the log is slow, a renewal would wait a long time for the entry that clears a checkpoint. So the leader then
+postpones checkpoints, once its term has outlasted the lease's TTL. Another such term is long enough for an unrenewed
+lease to expire.
 """
 
 import math
@@ -18,14 +19,16 @@ from typing import Final, NamedTuple
 from meteora.state.keyspace.records import Lease
 
 SLOT_SECONDS: Final = 0.1
-"""Seconds per timer slot. All leases in a slot are processed at its end."""
+"""Seconds per timer slot. The leases in a slot become due at its end."""
 
 RECORDED_AFTER: Final = 0.4
-"""Fraction of the TTL without a renewal after which the remaining TTL is recorded. Owners renew after a third."""
+"""Fraction of the TTL without a renewal after which the remaining TTL is normally recorded. Clients typically renew
+after a third.
+"""
 
 MIN_RECORDED_AFTER_SECONDS: Final = 1.0
 MAX_RECORDED_AFTER_SECONDS: Final = 60.0
-"""Bounds of the delay before a remaining TTL is recorded. Recorded TTLs have a resolution of one second."""
+"""Bounds of the normal delay before a remaining TTL is recorded. Recorded TTLs have a resolution of one second."""
 
 
 class Due(NamedTuple):
@@ -81,7 +84,7 @@ class LeaseTimes:
         self._recorded.discard(lease)
 
     def renew(self, lease: int, ttl_seconds: int, now: float) -> bool:
-        """Reset a lease to its full TTL. Return False if it has expired, which is final."""
+        """Reset a lease to its full TTL unless it has expired. Return whether it was renewed."""
         if self._ends[lease] <= now:
             return False
         self._ends[lease] = now + ttl_seconds

@@ -1,6 +1,6 @@
 """The leases to which committed, unapplied entries may attach keys.
 
-All renewals share one search, so each entry is decoded once. One event loop iteration decodes about `STEP_BYTES`.
+Lookups share one search, which decodes each entry at most once. `STEP_BYTES` limits its work per event loop iteration.
 """
 
 import asyncio

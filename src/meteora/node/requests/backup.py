@@ -44,7 +44,7 @@ async def sealed_pieces(scan: StateScan, cluster_id: int, node_id: int) -> Async
 
 
 class _Backup:
-    """A backup in progress. The applied position is one of the records, so it is known only after the scan."""
+    """A backup in progress. It takes the applied position from one of the scanned records."""
 
     def __init__(self) -> None:
         self.writer = BackupWriter()

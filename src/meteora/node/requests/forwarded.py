@@ -1,6 +1,6 @@
 """The leader's queue of proposals that followers have forwarded.
 
-The leader drops and logs any proposal that can't be applied, because it would stop every replica
+The leader drops invalid proposals with a rate-limited warning, because they could stop every replica
 (`meteora.state.proposals`). The sender retries, and eventually reports an unknown outcome to its client.
 """
 

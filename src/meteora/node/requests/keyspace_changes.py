@@ -40,8 +40,8 @@ Written = asyncio.Future[WriteResult | None]
 class KeyspaceChanges:
     """One node's interface for keyspace writes.
 
-    Writes raise the errors of `Node.write`, and `ChangeRefused` below `LEVEL_OF_REVISIONS`. A retry with the same
-    request id gets the original result while that is retained.
+    Writes can raise the errors of `Node.write`, and `ChangeRefused` below `LEVEL_OF_REVISIONS`. An accepted retry with
+    the same request id gets the original result while that is retained.
     """
 
     def __init__(
@@ -119,7 +119,7 @@ class KeyspaceChanges:
     async def _ensure_history_fits(
         self, ranges: list[tuple[bytes, bytes]], deadline: float, request_id: RequestId | None, client: Client
     ) -> None:
-        """Reject a delete whose history could fill a disk. That node would fail, and fail again on every restart."""
+        """Reject a delete whose history could fill a disk. That node could fail, and fail again on every restart."""
         fullest = self._space.fullest_disk()
         if fullest is None:
             return
@@ -178,7 +178,7 @@ class KeyspaceChanges:
         )
 
     def begin_grant(self, lease: int, ttl_seconds: int, deadline: float, client: Client = None) -> None:
-        """Queue a lease grant ahead of the client's next write. That write fails if the lease is missing."""
+        """Try to queue a lease grant ahead of the client's next write, without waiting for the result."""
         # The write hits the same error, and reports whether an earlier attempt may have been applied.
         with suppress(NoRoom, NotApplied, Overloaded):
             self._ensure_accepted(None, needs_space=True)
@@ -226,7 +226,7 @@ def _kind_of(reach: Reach) -> CommandKind:
 
 
 async def before_retry(read: Callable[[], Awaitable[_T]]) -> _T:
-    """Run a read that checks a retried write. If it fails, the outcome of the write is unknown."""
+    """Run a read that checks a retried write. Raises `OutcomeUnknown` if the read can't be served."""
     try:
         return await read()
     except (HistoryGone, NotApplied, Overloaded) as cause:
