@@ -31,7 +31,9 @@ PROPOSALS_COMMITTED: Final = Metric(
     "etcd_server_proposals_committed_total", _GAUGE, "The commit index. An entry can have many writes."
 )
 PROPOSALS_APPLIED: Final = Metric("etcd_server_proposals_applied_total", _GAUGE, "The applied index.")
-PROPOSALS_PENDING: Final = Metric("etcd_server_proposals_pending", _GAUGE, "Pending writes from this node's clients.")
+PROPOSALS_PENDING: Final = Metric(
+    "etcd_server_proposals_pending", _GAUGE, "Pending writes submitted through this node."
+)
 SLOW_APPLIES: Final = Metric(
     "etcd_server_slow_apply_total", _COUNTER, "Batches that blocked the event loop for over 0.1 s while being applied."
 )

@@ -81,15 +81,16 @@ LAST_INDEX: Final = _gauge("raft_last_index", "Newest entry in this node's log."
 FIRST_INDEX: Final = _gauge("raft_first_index", "Oldest entry in this node's log.")
 
 # Writes and reads
-PROPOSALS_PENDING: Final = _gauge("server_proposals_pending", "Pending writes from this node's clients.")
+PROPOSALS_PENDING: Final = _gauge("server_proposals_pending", "Pending writes submitted through this node.")
 PROPOSALS_COMMITTED: Final = _counter(
-    "server_proposals_committed_total", "Client writes applied by this node, whichever node received them."
+    "server_proposals_committed_total",
+    "Writes applied by this node, whichever node received them, including some internal commands.",
 )
 PROPOSALS_FAILED: Final = _counter(
     "server_proposals_failed_total",
     "Proposals from this node that failed, for example from overload, lack of space or a timeout.",
 )
-READS_PENDING: Final = _gauge("server_reads_pending", "Pending reads from this node's clients.")
+READS_PENDING: Final = _gauge("server_reads_pending", "Pending reads on this node, including internal ones.")
 READ_ROUNDS: Final = _counter(
     "server_read_index_rounds_total", "ReadIndex rounds that this node started for linearizable reads."
 )
@@ -110,7 +111,7 @@ REQUESTS: Final = _counter(
 )
 REQUEST_SECONDS: Final = _histogram(
     "server_request_duration_seconds",
-    "Request latency. Under load, about one in 16 is sampled.",
+    "Latency of unary requests. Under load, about one in 16 is sampled.",
     "port",
     "method",
 )
@@ -150,7 +151,9 @@ HISTORY_SECONDS: Final = _gauge(
 )
 QUOTA_BYTES: Final = _gauge("server_quota_backend_bytes", "Storage quota in bytes (--quota-bytes), or 0 if disabled.")
 FREE_BYTES: Final = _gauge("disk_free_bytes", "Free space on this node's disk, if the node measures it.")
-MIN_FREE_BYTES: Final = _gauge("disk_min_free_bytes", "Disk space that must stay free (--min-free-bytes).")
+MIN_FREE_BYTES: Final = _gauge(
+    "disk_min_free_bytes", "Free disk space below which this node's disk counts as low (--min-free-bytes)."
+)
 ALARM: Final = _gauge(
     "server_alarm",
     "1 if that voter has an alarm of that kind, else 0: quota, disk space, or raised (by a client). Puts are "
@@ -233,7 +236,9 @@ TLS_REFUSED: Final = _counter(
 )
 TLS_RELOADS: Final = _counter("tls_reloads_total", "Successful certificate reloads.", "port")
 TLS_FAILED_RELOADS: Final = _counter(
-    "tls_failed_reloads_total", "Failed certificate reloads. The node keeps using the previous certificate.", "port"
+    "tls_failed_reloads_total",
+    "Failed certificate reloads, not counting repeats. The node keeps using the previous certificate.",
+    "port",
 )
 TLS_CERTIFICATE_EXPIRY: Final = _gauge(
     "tls_certificate_expiry_timestamp_seconds",
