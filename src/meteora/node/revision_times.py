@@ -1,8 +1,7 @@
 """The mapping between revisions and times. The leader updates the timeline, and any node can query it.
 
-With correct clocks, errors are one-sided: a revision's time is never before its write, and the revision for a time
-includes no later write. The precision is `MARK_SECONDS`, and is coarser for old revisions (see
-`meteora.state.timeline`) or after an outage.
+Revisions are timestamped after they are written, so their times tend to be late. The precision is about `MARK_SECONDS`,
+and is coarser for old revisions (see `meteora.state.timeline`) or after an outage.
 """
 
 import time
@@ -26,7 +25,7 @@ MARK_SECONDS: Final = 1.0
 """Minimum seconds between the revision timestamps (marks) that a node records. A replicated one costs a log entry."""
 
 IDLE_MARK_SECONDS: Final = 60.0
-"""Seconds between clock readings while an idle cluster has history to expire, capped at a tenth of the retention.
+"""Seconds between clock readings while an idle cluster has history to expire. A short retention shortens the interval.
 Restarting all nodes loses the running time since the last reading.
 """
 
@@ -35,7 +34,7 @@ MAX_QUIET_STARTS: Final = 256
 
 
 class RevisionTimes:
-    """One node's view of the timeline. `now` is an event loop time; other times are Unix seconds."""
+    """One node's view of the timeline. `now` is an event loop time; revision times are Unix seconds."""
 
     def __init__(self, settings: NodeSettings, raw: RawNode, state_machine: StateMachine, level: FeatureLevel) -> None:
         self._settings = settings
@@ -44,7 +43,7 @@ class RevisionTimes:
         self._state_machine = state_machine
         self._level = level
         self.timeline = Timeline()
-        """The replicated timeline or, below its feature level, an in-memory one that is only used for history
+        """The replicated timeline. Below its feature level or without a wall clock, an in-memory one for history
         retention.
         """
         self._started_at: float | None = None
@@ -140,7 +139,10 @@ class RevisionTimes:
         return [time_of(revision) for revision in revisions]
 
     def revision_at(self, unix_time: float) -> int | None:
-        """Return the latest revision at a time, or None if it predates the history. See `times_of` for errors."""
+        """Return the latest revision known to exist at a time, or None if the time predates the history.
+
+        See `times_of` for errors.
+        """
         timeline, (latest, compacted) = self._replicated()
         if unix_time >= self._wall_clock():
             return latest

@@ -13,7 +13,7 @@ _DEFAULT_RETENTION = parse_retention(DEFAULT_HISTORY)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeSettings:
-    """The settings of a node, besides its disk and its peers."""
+    """The settings and host callbacks that a node starts with."""
 
     node_id: int
     instance_id: int

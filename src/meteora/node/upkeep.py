@@ -39,7 +39,7 @@ from meteora.state.machine import StateMachine
 from meteora.transport.interface import Transport
 
 TRANSFER_PAUSE_SECONDS: Final = 60.0
-"""Minimum seconds between leadership transfers caused by low disk space. Each transfer delays deletes."""
+"""Minimum seconds between this node's leadership transfers caused by low disk space. Each transfer delays deletes."""
 
 LONG_READ_SECONDS: Final = 5.0
 """Seconds without progress after which long-running reads fail, if they are past their deadline."""
@@ -131,7 +131,7 @@ class Upkeep:
         self.stale_reads.check(has_leader=bool(self.raw.leader_id))
 
     def _gets_changes(self) -> bool:
-        """Return whether this node is connected to a leader and is not falling behind because of a slow disk.
+        """Return whether this node is or reaches the leader, and is not behind because of a slow disk.
 
         Knowing a leader is not enough: heartbeats also reach a node that can't acknowledge entries.
         """
@@ -154,9 +154,9 @@ class Upkeep:
         self.changes.expire(now, why)
 
     def _check_log_write(self) -> None:
-        """Log a stalled log write. After an election timeout, transfer leadership if the rest form an active quorum.
+        """Log a stalled log write, and try to transfer leadership once it exceeds an election timeout.
 
-        Heartbeats continue until then, because a slow leader is better than none.
+        The transfer requires an active quorum without this node, because a slow leader is better than none.
         """
         took_seconds = self.log_write.slow_seconds()
         if not took_seconds:
@@ -220,7 +220,7 @@ class Upkeep:
         self._is_history_cut = is_cut
 
     def _compare_states(self, now: float) -> None:
-        """Send this node's state checksums to the peers, and stop if its state has diverged."""
+        """When due, send this node's state checksums to the peers, and check for divergence."""
         if not self.divergence.is_due(now):
             return
         checkpoints, before = self.state_machine.checkpoints(), self.divergence.differing

@@ -1,6 +1,6 @@
 """The audit log file, written by a dedicated thread.
 
-Rule: world permissions are removed from an existing file, because its lines contain keys and user names.
+Its lines contain keys and user names, so the node tries to remove world permissions from an existing regular file.
 """
 
 import os
@@ -14,13 +14,13 @@ from meteora.observability.log_file import LogFile
 from meteora.observability.logs import get_logger
 
 MAX_WAITING_BYTES: Final = 16 << 20
-"""Maximum bytes queued for the disk, about 80,000 lines."""
+"""Limit on the bytes queued for the disk. An empty queue accepts a chunk of any size."""
 
 SPARE_WAITING_BYTES: Final = 1 << 20
-"""Queue size in bytes below which low-priority lines are accepted."""
+"""Queue size in bytes at which low-priority lines are no longer accepted."""
 
 RESERVED_DISK_BYTES: Final = 256 << 20
-"""Disk space that low-priority lines must leave free, capped at a tenth of the disk."""
+"""Free disk bytes below which low-priority lines are not accepted, capped at a tenth of the disk."""
 
 
 class AuditFile(LogFile):

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 MAX_EVENTS: Final = 100
-"""Maximum events kept in memory. Older ones are only in the log."""
+"""Maximum events kept in memory."""
 
 
 @dataclass(frozen=True, slots=True)

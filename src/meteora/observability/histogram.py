@@ -1,4 +1,4 @@
-"""Latency histograms with plain integer counters: cheap to update, and read only for metrics."""
+"""Latency histograms and call counters that are cheap to update."""
 
 from bisect import bisect_left
 from collections.abc import Sequence
@@ -14,11 +14,11 @@ REQUEST_SECONDS: Final[Sequence[float]] = (*_COMMON_SECONDS, 2.0, 5.0, 10.0)
 """Bucket bounds for requests. The last ones bracket the default timeout."""
 
 SAMPLE_INTERVAL: Final = 16
-"""Sampling interval for timing concurrent calls. Must be a power of two."""
+"""Sampling interval, in calls, for timing concurrent unary calls."""
 
 
 class Histogram:
-    """Counts values in buckets."""
+    """Counts of values by bucket."""
 
     __slots__ = ("bounds", "counts", "total")
 
@@ -36,11 +36,11 @@ class Histogram:
 
 
 class CallCounts:
-    """One method's call counts by status, with sampled latencies.
+    """One method's call counts by status, with sampled latencies of unary calls.
 
-    A call is timed if no other call is being timed, so every call is timed under light load. Otherwise one in
-    `SAMPLE_INTERVAL` is timed, which keeps the overhead low. Timing only one call at a time would record a period in
-    which all calls are slow as a single slow call.
+    A unary call is timed if no other call of the method is being timed. Otherwise one in `SAMPLE_INTERVAL` is timed,
+    which keeps the overhead low. Timing only one call at a time would record a period in which all calls are slow as a
+    single slow call.
     """
 
     __slots__ = ("failed", "measured", "ok", "received_bytes", "seconds", "seen", "sent_bytes")

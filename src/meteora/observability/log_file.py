@@ -16,7 +16,7 @@ from meteora.observability.standard_streams import MAX_WAITING_BYTES, UnblockedO
 
 
 class LogFile(UnblockedOutput):
-    """An output that appends whole lines to a file without blocking the caller."""
+    """An output that appends lines to a file from a dedicated thread."""
 
     _log = get_logger("log")
     _mode = 0o644

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from meteora.config import LogFormat, LogLevel
 
 MAX_VALUE_CHARACTERS = 10_000
-"""Length at which values are truncated. A traceback fits, but a large stored value in an error message does not."""
+"""Length at which field values are truncated. A typical traceback fits."""
 
 MAX_REMEMBERED_EVENTS = 1_000
 """Default number of events that a `OnceLog` remembers: far more than a cluster has peers."""
@@ -59,10 +59,11 @@ def configure(
     *,
     has_etcd_fields: bool = False,
 ) -> None:
-    """Send this process's events at `level` and above to `stream` (stderr if None).
+    """Send Meteora's events at `level` and above to `stream` (stderr if None).
 
-    Each line includes `node_id`, if given. A second call replaces the configuration. With `has_etcd_fields`, JSON lines
-    also carry the time and the event under etcd's field names.
+    Other libraries' records must also be at least warnings. Each line includes `node_id`, if given. A second call
+    replaces the configuration. With `has_etcd_fields`, JSON lines also carry the time and the event under etcd's field
+    names.
     """
     handler = _LineHandler(stream)
     handler.setFormatter(_JsonFormatter(node_id, has_etcd_fields) if log_format == "json" else _TextFormatter(node_id))
@@ -91,7 +92,7 @@ def quieten_grpc() -> None:
 
 
 def get_logger(component: str) -> "Logger":
-    """Return the logger for a component, such as "storage". The call is cheap, but callers keep the result."""
+    """Return the logger for a component, such as "storage"."""
     return Logger(logging.getLogger(f"{_NAMESPACE}.{component}"))
 
 
@@ -128,11 +129,11 @@ class Logger:
 
 
 class OnceLog:
-    """A logger that emits each event and key once, and again only after `forget` or `again_after_seconds`.
+    """A logger that suppresses repeats of an event and key until `forget`, `again_after_seconds` or eviction.
 
-    Use it for events that would otherwise repeat with every message, such as an unreachable peer. A repeated line
-    reports the number of suppressed lines in `repeats`. At most `max_keys` events are tracked. The least recently seen
-    one is evicted first, and may then be logged again.
+    It is for events that would otherwise repeat with every message, such as an unreachable peer. After
+    `again_after_seconds`, the next line reports any suppressed lines in `repeats`. Above `max_keys` tracked events, the
+    least recently seen one is evicted.
     """
 
     def __init__(

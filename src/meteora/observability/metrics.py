@@ -274,7 +274,7 @@ Sample = tuple[Metric, tuple[str, ...], float | Histogram]
 
 
 class Form(StrEnum):
-    """The exposition formats, identified by media type."""
+    """The exposition formats. Each value is an `accept` header that selects the format."""
 
     PROMETHEUS = ""
     OPEN_METRICS = "application/openmetrics-text; version=1.0.0"
@@ -365,7 +365,7 @@ def _family(
 
 
 def _buckets(histogram: Histogram) -> tuple[list[tuple[str, float]], float]:
-    """Return Prometheus' cumulative buckets: each counts all values up to its bound."""
+    """Return Prometheus' cumulative buckets, and the sum of all values."""
     total, buckets = 0, []
     for bound, count in zip((*map(str, histogram.bounds), "+Inf"), histogram.counts, strict=True):
         total += count

@@ -1,14 +1,14 @@
-"""Standard streams of a node or an archiver, set up so that their readers cannot block the process.
+"""Standard streams of a node or an archiver, set up so that a stalled reader does not block logging.
 
 Writes to standard error can block on an unread pipe, a slow disk, or a terminal stopped by Ctrl-S. A dedicated thread
-therefore writes all of Python's stderr output, which is mainly the log.
+therefore writes the output of `sys.stderr`, which is mainly the log.
 
 Invariants:
 
-- A writer waits up to `FLUSH_SECONDS` for a reader that keeps up, and does not wait for a slow one. This gets the last
-  lines out before a crash.
-- Lines are written in order. The process counts lost lines, and logs the loss where the gap is.
-- At exit, all queued lines are written as long as the reader makes progress.
+- A writer waits up to `FLUSH_SECONDS`, unless the reader is already known to lag. This normally gets the last lines out
+  before a crash.
+- Lines are written in order. The process counts lost lines, and logs the loss once the output has caught up.
+- At a normal exit, queued lines are written as long as the reader makes progress.
 """
 
 import atexit
@@ -25,10 +25,10 @@ from typing import Any, Final
 from meteora.observability.logs import get_logger
 
 MAX_WAITING_BYTES: Final = 1 << 20
-"""Maximum bytes queued for the reader, about 8,000 lines, so that a brief pause loses nothing."""
+"""Default limit on the bytes queued for the reader. An empty queue accepts a chunk of any size."""
 
 FLUSH_SECONDS: Final = 0.01
-"""Maximum seconds that a writer waits for the reader: a small fraction of the heartbeat interval."""
+"""Seconds that `flush` may wait for the reader: a fraction of the default heartbeat interval."""
 
 LAST_SECONDS: Final = 3.0
 """Seconds without progress after which an exiting process stops waiting for the reader."""
@@ -166,7 +166,7 @@ _stderr: UnblockedOutput | None = None
 
 
 def unblock_stderr() -> None:
-    """Prevent readers of standard error from blocking this process, for the rest of its lifetime."""
+    """Route `sys.stderr` through a dedicated thread until exit, so that a stalled reader can't block writers."""
     global _stderr  # noqa: PLW0603  a process has one standard error
     original = sys.stderr
     if _stderr is not None or original is None:
@@ -179,14 +179,14 @@ def unblock_stderr() -> None:
 
 
 def copy_stderr_to(output: UnblockedOutput) -> None:
-    """Copy `sys.stderr`, including fatal errors, to `output` until exit, if `unblock_stderr` has run."""
+    """Copy `sys.stderr` to `output` until exit, if `unblock_stderr` has run and they are different files."""
     if _stderr is not None and not os.path.sameopenfile(_stderr.fileno(), output.fileno()):
         _stderr.copies.append(output)
     atexit.register(output.finish)
 
 
 def lost_lines() -> int:
-    """Return how many lines could not be written to standard error since the start of the process."""
+    """Return how many lines of `sys.stderr` were lost since `unblock_stderr` ran."""
     return 0 if _stderr is None else _stderr.lost_lines
 
 
@@ -204,7 +204,7 @@ def occupy_standard_descriptors() -> None:
 
 
 def _reopen_unblocked(descriptor: int) -> None:
-    """Make the descriptor non-blocking, so that native libraries that write to it drop lines instead of waiting.
+    """Try to make a pipe or terminal non-blocking, so that native libraries drop lines instead of waiting.
 
     The descriptor is reopened, so that other processes that share the pipe are unaffected. Sockets and regular files
     are left unchanged: a socket can't be reopened, and a file would lose its position.

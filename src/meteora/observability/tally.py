@@ -19,8 +19,8 @@ class Grouping(NamedTuple):
     def prefix_of(self, key: bytes, start: int = 0) -> bytes:
         """Return the key up to and including its `depth`-th separator after `start`.
 
-        With fewer separators, stop at the last one. With none, return the whole key. Only `MAX_PREFIX_BYTES` bytes
-        after `start` are considered.
+        The key is first truncated to `MAX_PREFIX_BYTES` bytes after `start`. A separator at the start of a segment does
+        not count. With fewer separators, stop at the last one. With none, return the truncated key.
         """
         key, end = key[: start + MAX_PREFIX_BYTES], start
         for _ in range(self.depth):

@@ -1,7 +1,6 @@
 """Conversion of a stopped node's data directory for an earlier release.
 
-Within a feature level, only two things differ: the directory layout of `meteora etcd` up to 0.6.0, and the log format
-of 0.2.0.
+There are two conversions: to the directory layout of `meteora etcd` up to 0.6.0, and to the log format of 0.2.0.
 """
 
 from contextlib import closing
@@ -19,10 +18,10 @@ from meteora.storage.legacy.log_migration import downgrade_log, has_log
 
 
 def downgrade(root: Path) -> bool:
-    """Convert the directory as far back as its feature level allows. Return whether 0.2.0 can start on it. Blocks.
+    """Convert the directory as far back as its feature level allows. Return whether 0.2.0 can start on it.
 
-    Raises `DataDirectoryError` if there is nothing to convert or the directory is in use, and `StorageError` if the log
-    is corrupt.
+    This call blocks. Raises `DataDirectoryError` if no conversion applies or the directory is in use, and
+    `StorageError` if it finds the log corrupt.
     """
     with directory_errors(root):
         is_etcds = has_member_files(root) and (has_guard_file(root) or (root / NESTED).exists())

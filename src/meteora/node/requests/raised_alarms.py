@@ -1,4 +1,4 @@
-"""Alarms that clients raise and clear through the log. All members reject puts while one is active."""
+"""Alarms that clients raise and clear through the log. A member rejects puts while it knows of one."""
 
 from collections.abc import Awaitable, Callable
 from typing import Any

@@ -21,8 +21,8 @@ from meteora.state.keyspace.reader import KeyspaceQuery, PendingRead, claim_of
 T = TypeVar("T")
 
 MAX_PENDING_READS = 65_536
-"""Limit on pending reads, not counting the reserve of `meteora.fairness`. It is several hundred times the number that
-saturates a CPU core. More would only add latency.
+"""Soft limit on pending reads: `meteora.fairness` adds a reserve, and `add_own` is exempt. A longer queue would only
+add latency.
 """
 
 LONG_KEY_BYTES = 1024
@@ -56,7 +56,7 @@ class ReadRounds:
         """The reads of unconfirmed rounds by ReadIndex context, oldest first."""
         self._asked_at = 0.0
         self._is_answer_due = False
-        """Whether the last ReadIndex request is outstanding and has not timed out."""
+        """Whether the next round must wait for the response to the last ReadIndex request."""
         self._confirmed: list[tuple[int, list[PendingRead]]] = []
         self._due = FairQueue(claim_of)
         """The reads that are ready to run: serializable ones, and those whose read index is applied."""
@@ -158,7 +158,7 @@ class ReadRounds:
         return context
 
     def confirm(self, context: bytes, index: int) -> None:
-        """Set the read index for the reads of this round and all earlier rounds."""
+        """Set the read index for the reads of this round and of earlier unconfirmed rounds."""
         if context not in self._asked:
             return
         for asked in [*self._asked]:

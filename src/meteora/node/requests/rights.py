@@ -1,12 +1,12 @@
 """Freshness of permissions: authorizing a write requires all permission changes acknowledged before it.
 
-A ReadIndex round guarantees that. Only the entries that change permissions must be applied, so a large delete does not
-delay lease renewals.
+A ReadIndex round guarantees that. Entries after the last permission change need not be applied, so a large delete
+usually does not delay lease renewals.
 
-A leader needs no round for a write that it queues immediately. It knows all changes up to its own term, and an entry
-that it appends after a later leader's change is never committed. Only the node's own retry could deliver such a write
-to the later leader. So a node that loses leadership forwards no writes until it has caught up. It fails the writes from
-its term if permissions have changed since.
+An up-to-date leader skips the round for a write that it queues immediately. It knows all changes up to its own term,
+and an entry that it appends after a later leader's change is never committed. Only the node's own retry could deliver
+such a write to the later leader. So if the node then loses leadership with writes pending, it forwards none until it
+has caught up. It fails those writes if permissions have changed since.
 """
 
 import asyncio
@@ -53,7 +53,10 @@ class Rights:
         """Whether writes are held back because this node lost leadership and has not caught up."""
 
     def are_known_as_leader(self) -> bool:
-        """Return whether a write can be authorized without ReadIndex. If so, queue it before any `await`."""
+        """Return whether a write can be authorized without ReadIndex.
+
+        If so, the caller must queue the write before any `await`.
+        """
         if self.holds_writes or not self._knows_its_term():
             return False
         self._term = self._raw.term
@@ -130,7 +133,10 @@ class Rights:
         return self._change_index <= applied
 
     def check_leadership(self) -> None:
-        """Hold writes if this node just lost leadership. Call this in each pass before proposing and applying."""
+        """Hold pending writes if this node has lost leadership since it authorized one without ReadIndex.
+
+        The main loop must call this in each pass before proposing and applying.
+        """
         if not self._term or (self._raw.leads and self._raw.term == self._term):
             return
         self._term = 0

@@ -1,7 +1,7 @@
-"""Full state scans for backups and exports, one at a time.
+"""State scans for backups and exports, one at a time.
 
-A scan keeps RocksDB from removing old data and uses half a CPU core, and concurrent scans would multiply both costs.
-Corruption found by a scan stops the node, as in any other read.
+A scan keeps RocksDB from removing old data and uses CPU time, and concurrent scans would multiply both costs.
+Corruption found by a scan stops the node.
 """
 
 import math

@@ -46,8 +46,8 @@ class Staleness:
         self.current_until: float | None = None
         """The state has all writes that were acknowledged before this time. None: not known."""
         self.is_behind = True
-        """Whether the state may lack writes acknowledged more than `BEHIND_SECONDS` ago: after startup, without leader
-        contact, or during catch-up. It is briefly false after a process pause, so never grant access based on it.
+        """Whether the state may lack writes acknowledged more than `BEHIND_SECONDS` ago, for example after startup. It
+        can be outdated after a process pause, so callers must not grant access based on it.
         """
         self._probed_at = float("-inf")
         self._probe: asyncio.Future[bytes | None] | None = None
@@ -98,9 +98,10 @@ class StaleReads:
         self._probe_at = 0.0
 
     def queue(self, key: bytes, deadline: float, client: Client = None) -> asyncio.Future[bytes | None]:
-        """Queue a stale read. Call `state` before a group of reads, and `age_milliseconds` after each read.
+        """Queue a stale read. `deadline` is an event loop time.
 
-        `deadline` is an event loop time. Raises `Overloaded`, or `NotApplied` if this node has stopped.
+        To get the age, the caller calls `state` before the read and `age_milliseconds` after it. Raises `Overloaded`,
+        or `NotApplied` if this node has stopped.
         """
         self._lifecycle.ensure_running()
         if self._loop.time() >= self._probe_at and not self.staleness.is_probing:
@@ -124,7 +125,7 @@ class StaleReads:
         return None if current_until is None else max(math.ceil((self._clock() - current_until) * 1000), 0)
 
     def check(self, *, has_leader: bool) -> None:
-        """Update `Staleness.is_behind`, and send a probe if one is due."""
+        """Update `Staleness.is_behind`, and send a probe if one is due and there is a leader."""
         now = self._clock()
         self.staleness.note_time(now)
         if has_leader and self.staleness.is_probe_due(now):

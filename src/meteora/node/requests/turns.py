@@ -1,7 +1,7 @@
 """The leader's FIFO lock for members that want to change users or roles.
 
 A change applies only at the auth revision that it was based on. Without the lock, the member nearest to the leader
-would win every race. The lock only provides fairness: a change is just as safe without it, or after it has expired.
+could win every race. The lock only provides fairness: a change is just as safe without it, or after it has expired.
 """
 
 import asyncio

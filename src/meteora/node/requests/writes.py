@@ -30,21 +30,17 @@ from meteora.state.result import Applied, Outcome, WriteResult
 from meteora.state.sessions import MAX_WINDOW
 
 MAX_PENDING_WRITES = 16_384
-"""Limit on pending writes, not counting the reserve of `meteora.fairness`. It is several hundred times the number that
-saturates the disk. More would only add latency.
-"""
+"""Limit on pending writes, not counting the reserve of `meteora.fairness`. A longer queue would only add latency."""
 
 MAX_PENDING_BYTES = 64 << 20
 """Limit on the bytes of encoded pending commands, not counting the reserve of `meteora.fairness`."""
 
 MAX_BATCH_BYTES = 1 << 20
-"""Maximum bytes of commands per proposal, unless a single command is larger. One message carries them, and applying
-them blocks the event loop.
-"""
+"""Maximum bytes of writes per proposal, unless one write is larger. Applying them can block the event loop."""
 
 MAX_IN_FLIGHT_BYTES = 4 * MAX_BATCH_BYTES
-"""In-flight bytes at which the node stops proposing. Four batches fill the pipeline: the link to the leader, its disk,
-the links to the followers, and their disks.
+"""In-flight bytes at which the node stops proposing queued writes. Four batches fill the pipeline: the link to the
+leader, its disk, the links to the followers, and their disks.
 """
 
 ENTRY_COST_BYTES = 16 << 10
@@ -63,7 +59,7 @@ _KEEPS_RESULT: Final = 7
 
 
 class PendingWrite:
-    """One write that callers wait for."""
+    """A submitted write and its callers' futures."""
 
     __slots__ = (
         "client",
@@ -192,9 +188,9 @@ class PendingWrites:
         return write.result
 
     def add(self, command: Command, deadline: float, client: Client = None) -> asyncio.Future[WriteResult | None]:
-        """Queue a write, and return a future that completes when it is applied.
+        """Queue a write, and return the future of its result.
 
-        A duplicate request gets another future for the same write. If the queue is full, raises `Overloaded`, or
+        A duplicate of a pending write gets another future for that write. If the queue is full, raises `Overloaded`, or
         `OutcomeUnknown` for a write that may have been sent before.
         """
         key = (command.client_id, command.sequence)

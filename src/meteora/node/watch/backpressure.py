@@ -1,7 +1,7 @@
 """Watch backpressure: briefly delays client writes so that lagging watches can catch up.
 
-Writes wait only for a stream whose client reads promptly but is barely catching up. They are held for at most half of
-the time. Raft messages, keepalives, lease expiry and reads never wait.
+Writes wait only for a stream whose client reads promptly but is barely catching up. They are held for up to about half
+of the time. Raft messages, keepalives, lease expiry and reads are not held.
 """
 
 import asyncio
@@ -12,10 +12,10 @@ PROMPT_SECONDS: Final = 0.25
 """Seconds within which a client must consume a history page to count as prompt."""
 
 HOLD_SECONDS: Final = 0.05
-"""Maximum seconds for which writes are held at a time. They then run freely for as long as they were held."""
+"""Timeout in seconds for holding writes. They then run freely for at least as long as they were held."""
 
 GAP_SECONDS: Final = 0.005
-"""Seconds to keep holding writes after a page: enough to send it if the client is ready to receive."""
+"""Seconds to keep holding writes after a page, within `HOLD_SECONDS`, so that the page can be sent."""
 
 
 class LastPage(NamedTuple):

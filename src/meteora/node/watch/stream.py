@@ -1,8 +1,8 @@
 """A watch stream: the ordered queue of items for one reader.
 
-Above `MAX_STREAM_BYTES`, the stream drops its queued events and rewinds each watch to its first dropped event. The
-watches resume from the history when the reader continues (see `meteora.node.watch.watches`). So no event is lost, and a
-stalled reader uses little memory.
+Above `MAX_STREAM_BYTES`, the stream drops its queued events and rewinds each watch to its first dropped event. This
+bounds the memory for a stalled reader. When the reader continues, the watches resume from the history, or are cancelled
+if it was compacted (see `meteora.node.watch.watches`).
 
 A progress notification guarantees that all earlier events were sent, so it is dropped together with them.
 """
@@ -23,13 +23,13 @@ MAX_STREAM_BYTES: Final = 8 << 20
 """Bytes of queued events per stream above which they are dropped. This is enough for a few log writes."""
 
 MAX_ANSWERS: Final = 1_000
-"""Maximum queued responses to requests per stream. At this limit, the stream accepts no more requests."""
+"""Number of queued responses to requests at which a stream counts as full."""
 
 ITEM_BYTES: Final = 200
-"""Bytes of memory overhead per queued `Events` item."""
+"""Estimated bytes of memory overhead per queued `Events` item."""
 
 LAGGING_RESPONSES: Final = 128
-"""Queued responses above which a stream lags, as in etcd. A response may then combine several revisions."""
+"""Responses in one backlog above which a stream lags. A response may then combine several revisions."""
 
 BACKLOG_BYTES: Final = 256 << 10
 BACKLOG_RESPONSES: Final = 10_000
@@ -59,14 +59,14 @@ class Watch:
 
 
 class Events(NamedTuple):
-    """Events shared by several watches, as responses that each have their own header revision."""
+    """Events for one or more watches, as responses that each have their own header revision."""
 
     watches: Sequence[Watch]
     first_revision: int
     """The revision of the first event."""
     responses: Sequence[EncodedEvents]
     size_bytes: int
-    """Bytes of memory that the events use, counted once for all watches."""
+    """Estimated bytes of memory that the events use, counted once for all watches."""
 
 
 class Progress(NamedTuple):
@@ -98,7 +98,7 @@ class WatchStream:
     def __init__(self, watches: "Watches", *, needs_leader: bool) -> None:
         self._watches = watches
         self.needs_leader = needs_leader
-        """Whether the stream ends when there is no leader."""
+        """Whether the stream ends after too long without a leader."""
         self.watches: dict[Watch, None] = {}
         self.behind: dict[Watch, None] = {}
         """The watches that are catching up."""
@@ -137,7 +137,7 @@ class WatchStream:
     def ask_progress(self) -> None:
         """Request a `Progress` item, sent once all watches have reached the cluster's current revision.
 
-        No item is sent while a watch starts beyond the next revision.
+        No item is sent if the linearizable read for that revision fails, or if a watch starts beyond the next revision.
         """
         self._watches.ask_progress(self)
 
@@ -180,7 +180,7 @@ class WatchStream:
         return None
 
     def with_backlog(self, first: Events) -> list[Events]:
-        """Return `first`, which `poll` just returned, and dequeue the events that directly follow it.
+        """Return `first`, which `poll` just returned, plus the next events, dequeued up to the backlog limits.
 
         If the stream lags, each watch's events are combined, because a response costs a client far more than an event.
         """
@@ -238,7 +238,7 @@ class WatchStream:
         self._push(events)
 
     def push(self, item: Progress | Compacted) -> None:
-        """Queue a notification. If the reader is stalled, it replaces a trailing `Progress` for the same watch."""
+        """Queue a notification. In a long queue, it replaces a trailing `Progress` for the same watch."""
         last = self._queue[-1] if len(self._queue) >= MAX_ANSWERS else None
         if isinstance(last, Progress) and last.watch is item.watch:
             self._queue.pop()

@@ -1,25 +1,25 @@
-"""The watches of one node. Each gets every matching change exactly once and in order.
+"""The watches of one node. Until it ends, each gets every matching change exactly once and in order.
 
-A watch is in one of three states:
+An active watch is in one of three states:
 
-- **Live**: the watch gets a change in the event loop iteration that applies it, before the writer gets its response.
-  Live watches with equal selections form a group and share the encoded events. Those on the same stream share a queue
-  item.
-- **Behind**: the watch starts in the past, its reader is slow, or a change is too large for the event loop. The watch
-  then tracks its next revision. Once its reader has drained the queue, it catches up from recent changes in memory, or
-  a thread reads the history for all such watches.
+- **Live**: a change is queued for the watch when it is applied, before this node responds to the writer. Live watches
+  with equal selections form a group and share the encoded events. Those on the same stream share a queue item.
+- **Behind**: for example, the watch starts in the past, its reader is slow, or a change is too large for the event
+  loop. The watch then tracks its next revision. Once its reader has drained the queue, it catches up from recent
+  changes in memory, or from the history, which is read for a batch of watches at a time.
 - **Waiting** for a future revision.
 
-A state transition depends only on the next revision and happens within one event loop iteration. So no event is lost or
+A state transition preserves the watch's position and happens within one event loop iteration. So no event is lost or
 duplicated.
 
-A response header never has a revision with unsent events, because some clients resume after that revision.
+The header revision of a watch's events never covers events that are still unsent, because some clients resume after
+that revision.
 
 Watches that are behind at the same time form a *convoy*, up to the revision current at that time. Each page starts at
-the slowest watch of the oldest convoy, and serves all watches ahead of it. So new watches never hold back an older
-convoy.
+the slowest watch of the batch's oldest convoy, and also serves watches ahead of it. So new watches can't starve an
+older convoy.
 
-A snapshot includes the history. After one is installed, all live watches catch up from that history.
+A snapshot includes the history. After one is installed, live watches resume from that history.
 """
 
 import asyncio
@@ -63,7 +63,7 @@ from meteora.state.machine import StateMachine
 from meteora.state.records import viewed
 
 MAX_QUEUED_BYTES: Final = 64 << 20
-"""Maximum bytes of queued events across all streams. Above this limit, the largest queues are dropped."""
+"""Bytes of queued events across all streams above which the events of the largest queues are dropped."""
 
 KEPT_SHARE: Final = 7 / 8
 """The fraction of `MAX_QUEUED_BYTES` down to which queues are dropped."""
@@ -133,7 +133,7 @@ class Agenda:
 
 
 class Watches:
-    """All watches of one node. Use it only on the event loop. Times are event loop times in seconds."""
+    """All watches of one node. Callers must be on the event loop."""
 
     def __init__(
         self,
@@ -164,7 +164,9 @@ class Watches:
         self._loop = asyncio.get_running_loop()
         self._leaderless_seconds = LEADERLESS_TIMEOUTS * election_seconds
         self.leaderless_at = self._loop.time() + self._leaderless_seconds
-        """Loop time after which calls and streams that require a leader fail. Contact with a leader postpones it."""
+        """Loop time after which calls and streams stop waiting for a required leader. Contact with a leader postpones
+        it.
+        """
         self._ending: Ending | None = None
         self._streams: dict[WatchStream, None] = {}
         self._watches_bytes = 0
@@ -381,7 +383,7 @@ class Watches:
     # Queue limits
 
     def _check_size(self, stream: WatchStream) -> None:
-        """Enforce the queue limits after waiting readers have run, so that active readers are not rewound."""
+        """If a queue limit is exceeded, schedule `_drop_excess`. The delay lets waiting readers run first."""
         if stream.size_bytes > MAX_STREAM_BYTES or self.queued_bytes > MAX_QUEUED_BYTES:
             if not self._full:
                 self._loop.call_soon(self._drop_excess)
@@ -416,7 +418,7 @@ class Watches:
             self._serve_behind(stream)
 
     def _send_recent(self, watch: Watch) -> None:
-        """Make a lagging watch live, if its missing changes are in memory and fit into `PART_BYTES`."""
+        """Make a lagging watch live, if its missing changes are uncompacted, in memory and within `PART_BYTES`."""
         start, selection, revisions = watch.next_revision, watch.selection, self._state_machine.revisions()
         changes = self._state_machine.reader.recent_changes(start)
         if changes is None or revisions is None or start <= revisions.compacted:
@@ -512,7 +514,7 @@ class Watches:
                 self._send_page(page, starts)
 
     def _read_rest(self, starts: dict[Watch, int]) -> None:
-        """Read the remaining changes of nearly caught-up watches synchronously, so that they can become live."""
+        """Try to read the last changes of nearly caught-up watches synchronously, so that they can become live."""
         starts = {watch: start for watch, start in starts.items() if self.revision - start < WATCHES_AT_ONCE}
         if starts and not self._lifecycle.is_over:
             with viewed(self._state_machine.database.rocks) as (view, revisions):
@@ -521,7 +523,7 @@ class Watches:
                 self._send_page(page, starts)
 
     def _send_page(self, page: Page, starts: dict[Watch, int]) -> None:
-        """Send each watch its events from a page of history."""
+        """Queue the events from a page of history. Cancel watches whose events are compacted or too large."""
         receivers: dict[tuple[Selection, int, WatchStream], list[Watch]] = {}
         for watch, start in starts.items():
             # A watch may have been cancelled or rewound while the thread was reading.

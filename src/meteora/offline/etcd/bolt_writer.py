@@ -26,7 +26,7 @@ BRANCH_ELEMENTS: Final = 120
 """Maximum children per branch. This many revision keys fit in one page."""
 
 LAST_TRANSACTION: Final = 1
-"""The id of the file's last transaction. It is higher in a file that bbolt has modified or copied."""
+"""The id of the file's last transaction. It is higher in a file that bbolt has modified."""
 
 _META: Final = 4
 _FREE_LIST: Final = 16

@@ -79,9 +79,9 @@ class _Frame(NamedTuple):
 
 
 def read_log(directory: Path, since_index: int, applied_index: int) -> Log:
-    """Read the log after `since_index`, which must not exceed `applied_index`. Blocks.
+    """Read the log after `since_index`, which must not exceed `applied_index`. This call blocks.
 
-    Raises `BackupDamaged` if the log is missing, corrupt or inconsistent with the database. Also raises `OSError`.
+    Raises `BackupDamaged` if the log is missing, is found corrupt, or ends before `applied_index`. Can raise `OSError`.
     """
     paths = log_files(directory)
     names = [[int(number, 16) for number in re.findall(r"[0-9a-f]{16}", path.name)] for path in paths]

@@ -9,7 +9,7 @@ from meteora.state.users import MAX_NAME_CHARACTERS
 
 
 class Obstacles:
-    """The migration blockers in one database. Pass every key change to `take` before iterating."""
+    """The migration blockers in one database. The caller must pass every key change to `take` before iterating."""
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot

@@ -63,7 +63,7 @@ class Origin:
     """The Meteora state that a snapshot was taken from."""
 
     def __init__(self, bolt: Bolt) -> None:
-        """Read and validate the bucket's metadata. Create instances with `Origin.of`."""
+        """Read and validate the bucket's metadata. Callers should use `Origin.of`."""
         self._bolt = bolt
         wanted = (_HEADER_KEY, MEMBERSHIP_KEY, *_DESCRIBING)
         found = {key: record for key, record in self._items() if key in wanted}

@@ -46,7 +46,10 @@ class Checked(NamedTuple):
 
 
 def verify_snapshot(file: BinaryIO, on_progress: Callable[[int], object]) -> Checked:
-    """Verify a seekable snapshot, reporting progress in bytes to the callback. Blocks. Raises `BackupDamaged`."""
+    """Verify a seekable snapshot, reporting progress in bytes to the callback.
+
+    This call blocks. Raises `BackupDamaged`.
+    """
     bolt = Bolt(file)
     check_hash(bolt, lambda offset: on_progress(offset // 2))
     snapshot, changes = Snapshot(bolt), 0

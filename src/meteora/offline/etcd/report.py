@@ -26,10 +26,10 @@ _log = get_logger("swap")
 def read_report(
     database: BinaryIO, snapshots: Path, log_directory: Path, on_progress: Callable[[int], object]
 ) -> tuple[swap_pb2.Report, Survey]:
-    """Read a member's database, snapshot files and log. Blocks.
+    """Read a member's database, snapshot files and log. This call blocks.
 
-    Without a usable log, the report's `cluster_id` and `member_id` are 0. The callback receives the number of database
-    bytes read. Raises `BackupDamaged` or `OSError`.
+    Without a usable log, the report's `cluster_id` and `member_id` are 0. The callback receives the progress in
+    database bytes. Raises `BackupDamaged` or `OSError`.
     """
     bolt = Bolt(database)
     snapshot = Snapshot(bolt)
@@ -100,7 +100,10 @@ def _effective(changes: Sequence[Change], log: Log, snapshot: Snapshot) -> Seque
 
 
 def listed(members: EtcdMembers, stored: EtcdMembers) -> Iterator[swap_pb2.Member]:
-    """Yield the members for a report, with the names in `stored`. Raise `BackupDamaged` for an unusable peer URL."""
+    """Yield the members for a report, preferring the names in `stored`.
+
+    Raises `BackupDamaged` if a member's first peer URL is unusable.
+    """
     for member_id, member in sorted(members.by_id.items()):
         try:
             address = str(parse_url(member.peer_urls[0]).address)
