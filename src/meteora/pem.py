@@ -127,7 +127,7 @@ def why_not_for_grpc(certificate: "x509.Certificate") -> str | None:
     kind = _kind_of_key(certificate)
     if kind in _GRPC_KEY_TYPES:
         return None
-    return f"its key is {kind}, and gRPC accepts only RSA, or ECDSA on P-256 or P-384"
+    return f"its key is {kind}, and gRPC's C library accepts only RSA, or ECDSA on P-256 or P-384"
 
 
 def _kind_of_key(certificate: "x509.Certificate") -> str:
@@ -172,7 +172,7 @@ def _without_pem(path: Path, data: bytes) -> str:
 def _why_no_certificate(file: PemFile) -> str:
     if file.has_key and not file.has_certificate:
         return f"{file.name} holds a private key, and no certificate: were the two files swapped?"
-    return f"{file.name} contains no readable PEM certificate"
+    return f"{file.name} contains no readable PEM certificate, or has a malformed one"
 
 
 def _why_no_pair(cert: PemFile, key: PemFile, error: Exception) -> str:
