@@ -1,6 +1,6 @@
 """Loading of PEM certificates and keys, with diagnostics for unusable files.
 
-Nodes and clients both use this module, so they accept the same files and report the same errors.
+Nodes and clients both use this module.
 
 Messages must never contain key material.
 """
@@ -122,7 +122,7 @@ def load_pair(context: ssl.SSLContext, cert: PemFile, key: PemFile) -> None:
 def why_not_for_grpc(certificate: "x509.Certificate") -> str | None:
     """Return why gRPC's C library can't use a certificate's key type, or None if it can.
 
-    The Python, C++, Ruby and PHP clients use that library. Go and Java support more key types.
+    The official gRPC packages for Python, C++, Ruby and PHP use that library. Go and Java support more key types.
     """
     kind = _kind_of_key(certificate)
     if kind in _GRPC_KEY_TYPES:
@@ -228,8 +228,8 @@ def _reject_encrypted() -> NoReturn:
 def _as_path(content: bytes) -> Iterator[str]:
     """Yield a temporary path with `content`, because `ssl` loads certificate chains and keys only from files.
 
-    The original files are read only once, so that the validated content is also the content in use, and because a pipe
-    can't be read twice.
+    The original files are not reopened here, so that the validated content is also the content in use, and because a
+    pipe can't be read twice.
     """
     if sys.platform == "linux" and hasattr(os, "memfd_create"):
         # Use memory: a container may have no temporary directory, and keys should not be written to disk.

@@ -67,7 +67,7 @@ def meteora_client(
 
 @pytest.fixture
 def meteora_async_client(meteora_client: "Client", _meteora_scratch_node: "ScratchNode") -> Iterator["AsyncClient"]:  # noqa: ARG001  it empties the store
-    """Yield an asyncio client for an empty store. It works with any event loop and any asyncio pytest plugin."""
+    """Yield an asyncio client for an empty store. The fixture itself needs no asyncio pytest plugin."""
     import asyncio  # noqa: PLC0415  see above
 
     from meteora.embedded.cluster import TIMEOUT_SECONDS  # noqa: PLC0415  see above

@@ -31,12 +31,13 @@ def export_backup(
     *,
     is_from_etcd: bool = False,
 ) -> Generator[tuple[bytes, bytes], None, None]:
-    """Yield the key-value pairs under `prefix` at `revision`, or at the latest revision if it is 0. Blocks.
+    """Yield the key-value pairs under `prefix` at `revision`, or at the latest revision if it is 0.
 
-    Keys with a lease are skipped. If there are any, `on_leased` receives their count at the end. Set `is_from_etcd` if
-    the file is an etcd snapshot.
+    Keys with a lease are skipped. If there are any, `on_leased` receives their count at the end. `is_from_etcd` means
+    that the file is an etcd snapshot.
 
-    Raises `BackupDamaged` before yielding any key. Also raises `HistoryGone`, `InvalidRequest` or `DiskFailure`.
+    This call blocks. Raises `BackupDamaged` before yielding any key. Also raises `HistoryGone`, `InvalidRequest` or
+    `DiskFailure`.
     """
     values_in, leased = values_in_snapshot if is_from_etcd else _values_in_backup, LeasedKeys()
     with scratch_directory() as folder:

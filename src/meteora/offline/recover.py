@@ -74,7 +74,7 @@ class NewCluster:
         state_machine: StateMachine,
         bump_revision: int | None,
     ) -> None:
-        """Plan the recovery without writing anything. Create instances with `opened`."""
+        """Plan the recovery without writing anything. Callers get an instance from `opened`."""
         self._bump_revision = bump_revision
         # Reject a revision that is too high before the recovery marker is written.
         self.revision = first_revision(state_machine, Bump(time.time(), bump_revision))
@@ -107,11 +107,14 @@ class NewCluster:
 
     @property
     def steps(self) -> tuple[Callable[[], None], ...]:
-        """The recovery steps. Call each once, in order."""
+        """The recovery steps. The caller must run each once, in order."""
         return (self._mark, self._renew, self._unmark)
 
     def make(self) -> int:
-        """Run the recovery and return the new cluster id. Blocks. Raises `DataDirectoryError` or `StorageError`."""
+        """Run the recovery and return the new cluster id.
+
+        This call blocks. Raises `DataDirectoryError` or `StorageError`.
+        """
         self._directory.lock.ensure_in_place()
         for step in self.steps:
             step()
@@ -156,10 +159,11 @@ class NewCluster:
 
 @contextmanager
 def opened(root: Path, bump_revision: int | None = None) -> Iterator[NewCluster]:
-    """Lock the data directory `root`, and yield its node for recovery. Blocks.
+    """Lock the data directory `root`, and yield its node for recovery. This call blocks.
 
     `bump_revision` is `Bump.distance`; a revision that is too high raises `ConfigurationError`. Raises
-    `DataDirectoryError` if the directory is in use or cannot be recovered, and `StorageError` if it is corrupt.
+    `DataDirectoryError` if the directory is in use or cannot be recovered, and `StorageError` if its log or state is
+    corrupt.
     """
     refuse_aside(root)
     with ExitStack() as parts:
@@ -192,7 +196,7 @@ def is_long(revision: int) -> bool:
 
 
 def _usable(root: Path, identity: Identity | None) -> Identity:
-    """Return `identity`, or raise `DataDirectoryError` if its node cannot be recovered."""
+    """Return `identity`, or raise `DataDirectoryError` if it or a missing log rules out a recovery."""
     if identity is None or not identity.cluster_id:
         if has_etcd_data(root):
             raise DataDirectoryError(

@@ -1,13 +1,14 @@
 """Restore of a backup or an etcd snapshot into the data directory of a new cluster's first node.
 
-The restore keeps the backup's state, including sessions and former members, and starts a new log where that state ends.
-The new entries make this node the only member and bump the revision (`meteora.node.disk.new_history`). Index and term
-therefore continue from the backup's, and all state derived from the log stays valid.
+The restore keeps the backup's keys, sessions and former members, and starts a new log where its state ends. The new
+entries make this node the only member and bump the revision (`meteora.node.disk.new_history`). For a Meteora backup,
+index and term therefore continue from the backup's, and state derived from the log stays valid.
 
 The files are staged in `unfinished-restore/` inside the data directory, which may be a mount point. Once durable, they
-are moved into place: first the databases, then the identity in one rename. After a crash before that rename, no node
-starts in the directory (see `meteora.storage.layout`). After the rename, the directory is complete. The restore creates
-the lock file and holds it throughout, so only one of several processes that find the directory empty proceeds.
+are moved into place: first the databases, then the identity in one rename. If a crash leaves staged files before that
+rename, no node starts in the directory (see `meteora.storage.layout`). After the rename, the store is complete. The
+restore creates the lock file and holds it until the files are in place, so only one of several processes that find the
+directory empty proceeds.
 
 The new cluster gets a new id, so members of the original cluster cannot join it by mistake.
 """
@@ -61,11 +62,11 @@ from meteora.storage.snapshot_files import Manifest, TablesWriter, make_empty, r
 from meteora.storage.throttle import Unthrottled
 
 ReportProgress = Callable[[int], object]
-"""A progress callback, called periodically with the progress in bytes of the input file."""
+"""A progress callback, called periodically with the estimated progress in bytes of the input file."""
 
 
 _METADATA_KEYS: Final = (APPLIED_KEY, MEMBERSHIP_KEY, LEVEL_KEY, META_KEY)
-"""Keys of the backup's metadata records, which are validated after the whole backup is read and before use."""
+"""Keys of the metadata records that are collected while a backup is read."""
 
 _TABLES: Final = "tables"
 
@@ -83,7 +84,7 @@ class Read(NamedTuple):
 
 
 def verify_backup(file: BinaryIO, on_progress: ReportProgress) -> Read:
-    """Read and verify a whole backup. Blocks. Raises `BackupDamaged` if it is incomplete or corrupt."""
+    """Read and verify a whole backup. This call blocks. Raises `BackupDamaged` if it is incomplete or corrupt."""
     reader = BackupReader(file)
     noticed = {key: value for key, value in _with_progress(reader, on_progress) if key in _METADATA_KEYS}
     return _read(reader, noticed)
@@ -99,10 +100,11 @@ def restore_backup(
     on_progress: ReportProgress,
     bump_revision: int | None = None,
 ) -> Read:
-    """Restore the backup in `file` durably into the data directory `root`. Blocks.
+    """Restore the backup in `file` durably into the data directory `root`. This call blocks.
 
-    `bump_revision` is `Bump.distance`. Raises `DataDirectoryError` if the directory is not empty. Also raises
-    `ConfigurationError`, `BackupDamaged`, `DiskFull` or `DiskFailure`. A failed restore removes its partial files.
+    `bump_revision` is `Bump.distance`. Raises `DataDirectoryError` if the directory already holds data. Also raises
+    `ConfigurationError`, `BackupDamaged`, `DiskFull` or `DiskFailure`. A failed restore tries to remove its partial
+    files.
     """
     with _staging_directory(root) as work:
         reader = BackupReader(file)
@@ -143,9 +145,9 @@ def restore_etcd_snapshot(
 def convert_etcd(
     file: BinaryIO, root: Path, node_id: int, members: Mapping[int, Member], on_progress: ReportProgress
 ) -> Contents:
-    """Convert etcd's database to a durable state and log, in a data directory that has neither. Blocks.
+    """Convert etcd's database to a durable state and log, in a data directory that has neither.
 
-    The revision is not bumped. Raises `BackupDamaged`, `DiskFull` or `DiskFailure`.
+    The revision is not bumped. This call blocks. Raises `BackupDamaged`, `DiskFull` or `DiskFailure`.
     """
     work = root / UNFINISHED_RESTORE
     make_empty(work)
@@ -251,7 +253,7 @@ def _ensure_empty(root: Path) -> None:
 
 
 def _clean_up_failed_restore(lock: DirectoryLock, *, existed: bool) -> None:
-    """Empty the directory after a failed restore, and remove it if the restore created it."""
+    """Empty the directory, and remove it if the restore created it. Do nothing if the lock was lost."""
     root = lock.path
     if lock.is_lost():
         return
@@ -347,7 +349,7 @@ def _with_progress(reader: BackupReader, on_progress: ReportProgress) -> Iterato
 
 
 def _with_new_secret(pairs: Iterable[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the records with a fresh member secret for the new cluster, because backups omit the secret."""
+    """Yield the records, with a new member secret if authentication is enabled. Backups omit the secret."""
     for key, value in pairs:
         if key != META_KEY:
             yield key, value

@@ -1,7 +1,8 @@
 """Salvage of the last copy of a cluster's data: an intact state, plus the log entries that follow it.
 
-Rules: the directory is never modified, so a node that refused to start in it still does. Salvage also rejects a
-corrupt, diverged or foreign state. It warns of the known reasons why the result may differ from the cluster's data.
+Rules: the directory is never modified, so a node that refused to start in it still does. Salvage rejects a state that
+it finds to be corrupt, diverged or from another cluster. It warns of the known reasons why the result may differ from
+the cluster's data.
 """
 
 from collections.abc import Iterator
@@ -33,7 +34,10 @@ from meteora.storage.salvaged_log import SalvagedLog, named_states, salvage_log
 
 @contextmanager
 def salvaged_member(name: Path, warn: ReportProblem) -> Iterator[StoppedMember]:
-    """Yield the member in `name`, which may be a `removed-*` or `damaged-*` directory. Raises like `stopped_member`."""
+    """Yield the member in `name`, which may be a `removed-*` or `damaged-*` directory.
+
+    Raises `DataDirectoryError` or `StorageError`.
+    """
     refuse_member_folder(name)
     with ExitStack() as parts:
         with directory_errors(name):

@@ -48,7 +48,7 @@ class StoppedMember(NamedTuple):
 
     @property
     def has_own_admission(self) -> bool:
-        """Whether the data includes the entry that added this node. A new node receives the log from the start."""
+        """Whether the data includes the entry that added this node. A new node may not have received it yet."""
         if self.members.has_instance(self.identity.node_id, self.identity.instance_id):
             return True
         records = (each.by_id.get(self.identity.node_id) for each in (self.stored_members, self.members))
@@ -155,7 +155,7 @@ def refuse_aside(name: Path) -> None:
 
 
 def refuse_member_folder(name: Path) -> None:
-    """Raise `DataDirectoryError`, suggesting the correct `-d`, if `name` is member/ or a copy of it."""
+    """Raise `DataDirectoryError`, suggesting the correct `-d`, if `name` is a member/ folder with a store."""
     with directory_errors(name):
         if not (store_of(name) / LOCK).exists() and (name / "store" / "identity").exists():
             raise DataDirectoryError(

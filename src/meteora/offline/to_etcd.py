@@ -40,14 +40,14 @@ class Written(NamedTuple):
 
 
 def convert_member(member: StoppedMember, target: Target) -> Written:
-    """Write a snapshot of a member with its whole log applied. Blocks. Raises `StorageError`."""
+    """Write a snapshot of a member with its whole log applied. This call blocks. Raises `StorageError`."""
     header = new_header(member.identity.cluster_id, member.identity.node_id)
     with _scratch(target) as scratch, member.whole_state(scratch) as database:
         return _write(database, header, scratch, target)
 
 
 def convert_backup(file: BinaryIO, target: Target) -> Written:
-    """Convert a backup to a snapshot. Blocks. Raises `BackupDamaged` or `StorageError`."""
+    """Convert a backup to a snapshot. This call blocks. Raises `BackupDamaged` or `StorageError`."""
     reader = BackupReader(file)
     with _scratch(target) as scratch, closing(Rocks(scratch, SCRATCH)) as database:
         write_all(database, reader.records())
@@ -59,7 +59,10 @@ def convert_backup(file: BinaryIO, target: Target) -> Written:
 
 
 def copy_snapshot(file: BinaryIO, target: Target) -> Written:
-    """Verify an etcd snapshot and copy it unchanged. Blocks. Raises `BackupDamaged` or `StorageError`."""
+    """Verify an etcd snapshot and copy it unchanged.
+
+    This call blocks. Raises `BackupDamaged` or `StorageError`.
+    """
     with _scratch(target) as scratch, seekable(file, scratch) as source:
         checked = verify_snapshot(source, lambda _: None)
         source.seek(0)

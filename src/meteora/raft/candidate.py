@@ -42,14 +42,14 @@ class Candidate:
             )
 
     def tick(self) -> None:
-        """Start a new campaign if no candidate has won within the election timeout."""
+        """Try to start a new campaign if no candidate has won within the election timeout."""
         raft = self._raft
         if raft.election_elapsed_ticks >= raft.election_timeout_ticks:
             raft.election_elapsed_ticks = 0
             raft.campaign(pre_vote=True)
 
     def applied(self) -> None:
-        """Do nothing: an applied entry does not affect an election."""
+        """Do nothing: a candidate has no work that waits for entries to be applied."""
 
     def step(self, message: Message) -> None:
         """Process a message that has passed the term checks in `Raft.step`."""

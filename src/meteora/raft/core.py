@@ -45,7 +45,7 @@ VOTE_MESSAGE_KINDS: Final = frozenset(
 
 
 _new: Final = tuple.__new__
-"""Builds a named tuple from all its fields, four times as fast as calling the class."""
+"""Builds a named tuple from all its fields, faster than calling the class."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -65,7 +65,7 @@ class Settings:
     max_apply_bytes: int = 4 << 20
     """Bytes of committed entries per `Ready`, so that applying doesn't delay heartbeats. One entry may exceed it."""
     lease_reads: bool = False
-    """Whether a leader skips the ReadIndex round if a quorum has responded within half an election timeout.
+    """Whether a leader skips the ReadIndex round while it holds a lease (see `LeaderLease`).
 
     Reads are then linearizable only if clock drift is bounded: while any member ticks `election_ticks // 2` times, no
     other may tick `election_ticks - 1` times. A node that was stopped, suspended or starved of CPU must deliver all
@@ -119,7 +119,9 @@ class Raft:
         """Ticks since the election timer was last reset. On a leader, ticks since the last quorum check."""
         # This node may have received a leader's message just before it restarted.
         self.silence_ticks = 0 if hard_state.term else settings.election_ticks
-        """Ticks since this node last accepted a leader's message. Term and role changes don't reset it."""
+        """Ticks since the leader's last append, heartbeat or snapshot, or since a restart. A node without a term starts
+        at `election_ticks`. Term and role changes don't reset it.
+        """
         self.election_timeout_ticks = 0
         self._random_below = random_below
         self.role: Follower | Candidate | Leader = Follower(self)
@@ -130,12 +132,12 @@ class Raft:
 
     @property
     def hard_state(self) -> HardState:
-        """The state that must survive a crash."""
+        """The current term, vote and commit index."""
         return _new(HardState, (self.term, self.vote, self.log.committed))
 
     @property
     def is_promotable(self) -> bool:
-        """Whether this node may campaign. Learners and non-members may not."""
+        """Whether this node is a voting member, which it must be to campaign."""
         return self.node_id in self.configuration.all_voters and not self.is_non_member
 
     # Time
@@ -191,9 +193,9 @@ class Raft:
             self.role.step(message)
 
     def _learn_commit(self, message: Message) -> None:
-        """Adopt the commit index from a vote request or rejection, along with the sender's term at the time.
+        """Adopt a vote message's higher commit index and the sender's term at the time, if this log has that entry.
 
-        Otherwise, a node unaware that a membership change has committed might request votes from the wrong voters
+        Without this, a node unaware that a membership change has committed might request votes from the wrong voters
         forever. The term is needed because a leader from an earlier term may lack the committed entries (paper 5.4.2),
         so this node must not follow one.
         """

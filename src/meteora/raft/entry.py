@@ -22,7 +22,7 @@ _DATA_OFFSET: Final = 22
 
 
 _new: Final = tuple.__new__
-"""Builds a named tuple from all its fields, four times as fast as calling the class."""
+"""Builds a named tuple from all its fields, faster than calling the class."""
 
 
 class EntryKind(IntEnum):
@@ -38,7 +38,7 @@ _KINDS: Final = {kind.value: kind for kind in EntryKind}
 
 
 class Entry(NamedTuple):
-    """A log entry. Compiled code uses the functions below, because named tuple methods are slow there."""
+    """A log entry. In compiled code, the functions below are faster than its methods."""
 
     term: int
     index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused here
@@ -123,7 +123,7 @@ class EntryDecoder:
         self._parts.append(part)
 
     def end(self) -> Entry:
-        """Return the assembled entry. Raise `CorruptEntry` as `decode_entry` does."""
+        """Return the assembled entry, after at least one `feed`. Raise `CorruptEntry` as `decode_entry` does."""
         return _checked(self._header, b"".join(self._parts), self._checksum)
 
 

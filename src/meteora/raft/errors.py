@@ -1,12 +1,7 @@
 """Errors raised by the Raft core.
 
-RaftError
-├── InvariantViolation   a bug, or corrupt state: the node must stop
-├── CorruptEntry         bytes that are not a valid entry
-├── Compacted            the requested part of the log was compacted
-├── ProposalDropped      definitely not appended: retry, here or at the leader
-└── InvalidConfChange    a membership change that is invalid in this configuration
-    └── ChangePending    the previous change is not applied yet: retry later
+`InvariantViolation` means a bug or corrupt state, so the node must stop. After `ProposalDropped` or `ChangePending`,
+nothing was appended, and the caller may retry.
 """
 
 
@@ -27,11 +22,11 @@ class Compacted(RaftError):
 
 
 class ProposalDropped(RaftError):
-    """The proposal was not appended to any log: there is no leader, or it accepts no proposals now."""
+    """The proposal was not appended to any log, because this node could neither accept nor forward it."""
 
 
 class InvalidConfChange(RaftError):
-    """A membership change that can't be made from the current configuration."""
+    """A membership change that is malformed, or can't be made from the current configuration."""
 
 
 class ChangePending(InvalidConfChange):

@@ -34,7 +34,7 @@ class Follower:
             raft.campaign(pre_vote=True)
 
     def applied(self) -> None:
-        """Campaign if the leader has requested it and no committed membership change is unapplied."""
+        """Try to campaign if the leader recently requested it and no committed membership change is unapplied."""
         raft = self._raft
         if self._timeout_now_ticks and not raft.has_unapplied_conf_change():
             self._timeout_now_ticks = 0
@@ -96,7 +96,10 @@ class Follower:
 
 
 def handle_append(raft: "Raft", message: Message) -> None:
-    """Append the leader's entries, or reject them with a hint about where the logs diverge (paper 5.3)."""
+    """Append the leader's entries, or reject them with a hint about where the logs diverge (paper 5.3).
+
+    An append that starts within the committed entries only gets an acknowledgement of the commit index.
+    """
     if message.index < raft.log.committed:
         _acknowledge_commit(raft, message.sender)
         return

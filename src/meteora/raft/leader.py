@@ -90,7 +90,7 @@ class Leader:
         self.leave_joint_if_due()
 
     def _quorum_is_active(self) -> bool:
-        """Return whether a quorum has responded since the last check, and start a new period (thesis 6.2)."""
+        """Return whether a quorum was active since the last check, and start a new period (thesis 6.2)."""
         raft = self._raft
         active = {peer for peer, progress in self.progress.items() if progress.recent_active} | {raft.node_id}
         for progress in self.progress.values():
@@ -105,7 +105,7 @@ class Leader:
 
     @property
     def responsive(self) -> frozenset[int]:
-        """The members that have responded within the last heartbeat interval plus `RESPONSE_TICKS`."""
+        """The members that responded within a heartbeat interval plus `RESPONSE_TICKS`, unless since unreachable."""
         return frozenset({peer for peer, progress in self.progress.items() if progress.responsive_ticks})
 
     def _note_answer(self, progress: Progress) -> None:
@@ -138,7 +138,8 @@ class Leader:
     def propose(self, entries: Sequence[Entry]) -> None:
         """Append the data of these entries in new entries of this term, and replicate them.
 
-        Raise `ProposalDropped` if this leader accepts no proposals now; then no entry was appended.
+        A membership change that is currently invalid becomes an empty entry. Raise `ProposalDropped` if this leader
+        accepts no proposals now; then no entry was appended.
         """
         if self.transferee:
             raise ProposalDropped(f"leadership is being transferred to n{self.transferee}")

@@ -58,7 +58,7 @@ class Log:
         self.committed = committed
         self.applied = applied
         self._applying = applied
-        """Last index included in a `Ready` for applying."""
+        """Last index included in a `Ready` for applying, or covered by a snapshot or the initial state."""
         self._unsettled_changes = self._changes_after(committed)
         """Ascending indexes of the membership changes and `must_settle` commands above the persisted commit index."""
         self._snapshot: Snapshot | None = None
@@ -84,7 +84,10 @@ class Log:
         return self.term(self.last_index)
 
     def term(self, index: int) -> int:
-        """Return the term at `index`. Raise `Compacted` below the log, `InvariantViolation` above it."""
+        """Return the term at `index`.
+
+        Raise `Compacted` below `first_index` - 1, and `InvariantViolation` above `last_index`.
+        """
         if index >= self._offset:
             ensure(index <= self.last_index, "index {} is beyond the last entry, {}", index, self.last_index)
             return self._unstable[index - self._offset].term
@@ -95,7 +98,7 @@ class Log:
         return self._snapshot.term
 
     def matches(self, index: int, term: int) -> bool:
-        """Return whether this log has an entry of `term` at `index`."""
+        """Return whether this log is known to have `term` at `index`."""
         return self.first_index - 1 <= index <= self.last_index and self.term(index) == term
 
     def lacks(self, index: int, term: int) -> bool:
@@ -147,10 +150,10 @@ class Log:
         self._unsettled_changes += self._changes_in(entries)
 
     def append_after(self, index: int, term: int, entries: Sequence[Entry]) -> int | None:
-        """Append a leader's entries that follow (index, term). Return the last index that matches the leader's log.
+        """Append a leader's entries that follow (index, term). Return the last index that the append covers.
 
-        Return None if this log has no such entry (paper 5.3). Entries that match stay: a late, shorter message must not
-        remove the entries of a newer one.
+        Return None if this log has no entry (index, term) (paper 5.3). Entries that match stay: a late, shorter message
+        must not remove the entries of a newer one.
         """
         if not self.matches(index, term):
             return None
@@ -164,7 +167,7 @@ class Log:
         """Return the highest (index, term) at or below `index` whose term does not exceed `term`.
 
         The other log has `term` at `index`, so no earlier entry with a higher term can match. One response can
-        therefore skip a whole term (thesis 10.2.1). The returned term is 0 if the entry is compacted.
+        therefore skip a whole term (thesis 10.2.1). The returned term is 0 if compaction has made it unknown.
         """
         base = self.first_index - 1
         if index < base:

@@ -20,7 +20,7 @@ class LogReader(Protocol):
         ...
 
     def last_index(self) -> int:
-        """Return the index of the newest entry; 0 in a log that never had one."""
+        """Return the index of the newest entry, or first_index() - 1 in an empty log."""
         ...
 
     def term(self, index: int) -> int:
@@ -33,7 +33,7 @@ class LogReader(Protocol):
     def entries(self, low: int, high: int, max_bytes: int) -> Sequence[Entry] | None:
         """Return the entries low <= index < high, up to `max_bytes`, but at least one.
 
-        Return None if the first of them is not in memory; the caller then requests it by `Ready.fetches`. Raise
+        Return None if the first of them is not in memory; the core can then request it through `Ready.fetches`. Raise
         `meteora.raft.errors.Compacted` if low < first_index().
         """
         ...

@@ -1,10 +1,10 @@
 """Cluster membership: configurations, and the functions that apply changes to them.
 
 A configuration takes effect when its entry is applied, not when it is appended. A leader proposes a change only after
-the previous change is applied (as in etcd). A simple change adds or removes at most one voter, so any majority of
-the old configuration overlaps any majority of the new one. Larger changes use a joint configuration (thesis 4.1, 4.3).
+the previous change is applied (as in etcd). A simple change adds or removes at most one voter, so any majority of the
+old configuration overlaps any majority of the new one. Larger changes use a joint configuration (thesis 4.1, 4.3).
 
-Invariants of each `Configuration` that these functions return:
+Invariants of each `Configuration` that results from a change:
 
 - There is at least one voter.
 - A node is a voter or a learner, never both.
@@ -27,7 +27,7 @@ _CHANGE = struct.Struct(">BQ")
 
 
 class ChangeKind(IntEnum):
-    """The type of change to one node. The values match the public ConfChangeType."""
+    """The type of change to one node. The values are stored in log entries."""
 
     ADD_VOTER = 0
     REMOVE = 1

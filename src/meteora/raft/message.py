@@ -17,7 +17,7 @@ class MessageKind(IntEnum):
     PROPOSE = 1
     """Follower to leader. entries: data and kind to append, without a term and index."""
     APPEND = 2
-    """Leader to peer. index, log_term: the entry that precedes `entries`; commit: the commit index."""
+    """Leader to peer. index, log_term: the entry that precedes `entries`; commit: the leader's `Log.settled`."""
     APPEND_RESPONSE = 3
     """Peer to leader. With reject, index is the rejected index, and hint, log_term identify the entry to try next.
     Otherwise, index is the last matching index, and log_term is its term if the sender has not verified the match, or 0

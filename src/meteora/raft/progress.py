@@ -26,7 +26,7 @@ class ProgressState(Enum):
 
 
 class Inflights:
-    """The unacknowledged appends to one peer, oldest first: the last index and the size of each."""
+    """The unacknowledged, non-empty pipelined appends to one peer, oldest first: the last index and size of each."""
 
     def __init__(self, max_messages: int, max_bytes: int) -> None:
         self._max_messages = max_messages
@@ -106,11 +106,11 @@ class Progress:
         return f"{self.state.value} match={self.match} next={self.next} inflight={len(self.inflights)}{marks}"
 
     def become_probe(self) -> None:
-        """Send one message at a time, from the first index that is not known to match."""
+        """Enter the PROBE state, at the first index that is not known to match."""
         self._enter(ProgressState.PROBE, self.match + 1)
 
     def become_replicate(self) -> None:
-        """Pipeline appends without waiting for acknowledgements."""
+        """Enter the REPLICATE state, in which appends are pipelined."""
         self._enter(ProgressState.REPLICATE, self.match + 1)
 
     def become_snapshot(self) -> None:

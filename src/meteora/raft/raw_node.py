@@ -1,7 +1,7 @@
 """The interface of the core: events in, one `Ready` out.
 
 The caller uses `tick`, `step` and the requests below. Then, as long as `has_ready`, it takes a `Ready` and does its
-work. The only rules:
+work. The main rules for the caller:
 
 - Fsync the data of `Ready.persist` before sending its messages and calling `persisted`.
 - Apply `Ready.committed` in order before calling `applied`, and a membership change in it through `apply_conf_change`.
@@ -33,7 +33,7 @@ _WITHOUT_TERM = frozenset({MessageKind.PROPOSE, MessageKind.READ_INDEX, MessageK
 
 
 _new: Final = tuple.__new__
-"""Builds a named tuple from all its fields, four times as fast as calling the class."""
+"""Builds a named tuple from all its fields, faster than calling the class."""
 
 
 class RoleName(Enum):
@@ -86,7 +86,7 @@ class RawNode:
         """Start, or restart, from the data on disk.
 
         `configuration` is the one at `applied`; `random_below(n)` returns a number in [0, n). Entries above `applied`
-        must be in the reader's memory. Raise `InvariantViolation` if the arguments are inconsistent.
+        must be in the reader's memory. Raise `InvariantViolation` if the applied or commit index is outside the log.
 
         `must_settle` selects the commands that are applied only after the commit index on disk covers them.
         """
@@ -115,7 +115,7 @@ class RawNode:
         self._raft.tick()
 
     def step(self, message: Message) -> None:
-        """Process a message from a peer. Raise `ProposalDropped` for a proposal that can't be accepted."""
+        """Process a message from a peer. A leader or candidate raises `ProposalDropped` if it rejects a proposal."""
         # Avoid `ensure` here: it would require formatting every message, including its entries.
         if message.sender == self._raft.node_id:
             raise InvariantViolation(f"received a message from this node itself: {message_text(message)}")
@@ -255,7 +255,7 @@ class RawNode:
             self._raft.step(message)
 
     def fetched(self, fetch: Fetch, entries: Sequence[Entry]) -> None:
-        """Deliver the entries read for `fetch`. Pass an empty sequence if they could not be read."""
+        """Deliver the entries read for `fetch`. `entries` is empty if they could not be read."""
         if isinstance(self._raft.role, Leader):
             self._raft.role.replication.fetched(fetch, entries)
 
@@ -269,7 +269,7 @@ class RawNode:
 
         The snapshot must not be older than the log's start. Return the message that the peer passes to its core once
         the whole snapshot is on its disk. Return None if the snapshot is no longer needed: this node is not the leader,
-        or the peer has caught up or was removed.
+        or the peer is not waiting for one.
         """
         role = self._raft.role
         return role.replication.snapshot_started(peer, snapshot) if isinstance(role, Leader) else None
@@ -378,7 +378,7 @@ class RawNode:
 
     @property
     def responsive(self) -> frozenset[int]:
-        """The members that have responded within the last few ticks. Empty on a non-leader."""
+        """The members that responded in the last few ticks, unless since unreachable. Empty on a non-leader."""
         return self._raft.role.responsive if isinstance(self._raft.role, Leader) else frozenset()
 
     @property

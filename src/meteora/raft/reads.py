@@ -3,9 +3,10 @@
 A read is identified by its context bytes. The leader records its commit index, and sends a round of heartbeats. Once a
 quorum has responded, this read and all earlier ones may be served as soon as their recorded index is applied.
 
-A follower's request carries its term, so it proves the same as a heartbeat response: the follower had not entered a
-later term when the read began. If the follower and the leader form a quorum, as with three voters, no round is needed.
-This holds even for a delayed or duplicated request, because it only covers reads that began before it was sent.
+A follower's request that carries the leader's term proves the same as a heartbeat response: the follower had not
+entered a later term when the read began. If the follower and the leader form a quorum, as with three voters, no round
+is needed. This holds even for a delayed or duplicated request, because it only covers reads that began before it was
+sent.
 """
 
 from typing import NamedTuple
@@ -81,10 +82,10 @@ class PendingReads:
 class LeaderLease:
     """The period, measured in the leader's ticks, in which no other node can become leader (thesis 6.4.1).
 
-    After a message from a leader, a node ignores candidates for an election timeout, measured in its own ticks. The
-    lease starts when the leader *sent* the heartbeats that a quorum has acknowledged. It lasts only half an election
-    timeout, to allow for clock drift: while the leader ticks `election_ticks // 2` times, no member may tick
-    `election_ticks - 1` times.
+    After a message from a leader, a node with lease reads ignores candidates for an election timeout, measured in its
+    own ticks, except in a leadership transfer. The lease starts when the leader *sent* the heartbeats that a quorum has
+    acknowledged. It lasts only half an election timeout, to allow for clock drift: while the leader ticks
+    `election_ticks // 2` times, no member may tick `election_ticks - 1` times.
 
     `void` revokes the lease for the rest of the term, because a node that was asked to campaign may do so at any time.
     """

@@ -10,7 +10,7 @@ from meteora.raft.snapshot import Snapshot
 
 
 class Persist(NamedTuple):
-    """One write to the log: fsync it, then send its messages, then call `RawNode.persisted`."""
+    """One write to the log. The caller must fsync it, then send its messages, then call `RawNode.persisted`."""
 
     hard_state: HardState | None
     """The new hard state, or None if there is nothing to write. A commit index change alone needs an fsync only if it
@@ -52,6 +52,6 @@ class Ready(NamedTuple):
     fetches: Sequence[Fetch]
     """Entries to read from disk, for `RawNode.fetched`."""
     snapshots_wanted: Sequence[int]
-    """Peers that need a snapshot. Call `RawNode.snapshot_started` before sending one, and always
+    """Peers that need a snapshot. The caller must call `RawNode.snapshot_started` before sending one, and always
     `RawNode.snapshot_finished`. Until then, these peers get no appends unless they catch up.
     """

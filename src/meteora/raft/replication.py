@@ -1,6 +1,6 @@
 """Replication of the leader's log to its peers (paper 5.3), by appends or by a snapshot.
 
-Invariant: no peer gets more than its `Progress` allows.
+Each peer's `Progress` provides the flow control.
 """
 
 from collections.abc import Sequence
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Replication:
-    """The sender of a leader's appends and snapshots."""
+    """The part of a leader that sends appends and requests snapshot transfers."""
 
     def __init__(self, raft: "Raft") -> None:
         self._raft = raft
@@ -81,7 +81,7 @@ class Replication:
         progress.sent(len(entries), entries_bytes(entries))
 
     def fetched(self, fetch: Fetch, entries: Sequence[Entry]) -> None:
-        """Send entries that were read from disk, unless the peer no longer needs them."""
+        """Send entries that were read from disk, if they are still the peer's next entries and it is not paused."""
         progress = self.progress.get(fetch.peer)
         if progress is None:
             return

@@ -10,7 +10,7 @@ from meteora.raft.membership import Configuration
 
 
 class Snapshot(NamedTuple):
-    """The state after all entries up to `index`, all of them committed."""
+    """The metadata of the state after all entries up to `index`, all of them committed."""
 
     index: int  # type: ignore[assignment]  # shadows tuple.index, which is unused here
     term: int

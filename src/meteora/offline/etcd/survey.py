@@ -1,9 +1,9 @@
 """A full scan of an etcd database, for migration blockers and for the digests that members compare.
 
 The key digest at a revision is the sum of the checksums of all versions live at that revision. It therefore matches
-across members that stopped or compacted at different revisions.
+across members that stopped or compacted at different revisions, if each still has that revision.
 
-The scan keeps every key and three numbers per change in memory, comparable to etcd's own index.
+The scan keeps the live keys and three numbers per change in memory, comparable to etcd's own index.
 """
 
 from array import array
@@ -26,7 +26,10 @@ class Survey:
     """The scan results for one database. Only the constructor reads the file."""
 
     def __init__(self, bolt: Bolt, on_progress: Callable[[int], object]) -> None:
-        """Scan the database, reporting progress in bytes to the callback. Blocks. Raises `BackupDamaged`."""
+        """Scan the database, reporting progress in bytes to the callback.
+
+        This call blocks. Raises `BackupDamaged`.
+        """
         snapshot = Snapshot(bolt)
         self._revisions, self._digests, self._checksums = array("Q", [0]), array("Q", [0]), array("I", [0])
         self.keys, self.obstacles = self._read_keys(snapshot, lambda: on_progress(bolt.walked_bytes))

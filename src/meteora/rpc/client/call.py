@@ -1,8 +1,8 @@
 """A gRPC call over HTTP/2, used by both Python clients and by nodes. Only `ClientCall.read` is async.
 
-Rule: a call ends with the status that the server sent, unless the client times out or rejects a response message.
-Without a status, the HTTP status or reset code is mapped to a gRPC code, and a connection failure becomes UNAVAILABLE.
-Each failure records whether the server may have received the request.
+Rule: a call ends with the status that the server sent, unless the client times out, cancels it or rejects a response
+message. Without a status, the HTTP status or reset code is mapped to a gRPC code, and a connection failure becomes
+UNAVAILABLE. Each failure records whether the server may have received the request.
 """
 
 import sys
@@ -22,7 +22,9 @@ from meteora.rpc.wire.metadata import Metadatum, decode_metadata
 from meteora.rpc.wire.status import MAX_DETAILS_CHARACTERS, CallFailed, StatusCode
 
 TIMEOUT_STEP_SECONDS: Final = 0.1
-"""Timeouts are rounded up to a multiple of this. Nodes cache header blocks, so identical headers are cheaper."""
+"""The `grpc-timeout` header is rounded up to a multiple of this. Nodes cache header blocks, so identical headers are
+cheaper.
+"""
 
 NO_ANSWER: Final = "no answer in time"
 STILL_ARRIVING: Final = "no answer in time, while responses were still arriving"
@@ -47,7 +49,7 @@ _OF_HTTP: Final = {
     b"503": StatusCode.UNAVAILABLE,
     b"504": StatusCode.UNAVAILABLE,
 }
-"""gRPC codes by HTTP status, for responses without a gRPC status. Other statuses map to UNKNOWN."""
+"""gRPC codes by HTTP status, for responses without a gRPC status. The default is UNKNOWN."""
 
 _STATUS_BY_RESET_CODE: Final[dict[int, StatusCode]] = {
     ErrorCode.REFUSED_STREAM: StatusCode.UNAVAILABLE,
@@ -61,8 +63,8 @@ _STATUS_BY_RESET_CODE: Final[dict[int, StatusCode]] = {
 class ClientCall:
     """A unary or streaming call whose messages are bytes.
 
-    The caller either awaits `read`, or registers a callback with `set_listener` and polls `take`. To abandon a call,
-    the caller must call `cancel` or close the connection.
+    The caller either awaits `read`, or registers a callback with `set_listener` and polls `take` or `gather`. To
+    abandon a call, the caller must call `cancel` or close the connection.
     """
 
     __slots__ = ("_reader", "_rejection", "connection", "stream")
@@ -78,8 +80,8 @@ class ClientCall:
     ) -> None:
         """Send encoded `headers` and the first message, if any. Raise `StreamEnded` if no stream can be opened.
 
-        Set `has_more` if more messages will be passed to `send`. A response larger than `max_message_bytes` fails the
-        call.
+        `has_more` means that more messages will be passed to `send`. A response message larger than `max_message_bytes`
+        fails the call.
         """
         self.connection = connection
         self.stream = connection.request_encoded(headers)
@@ -108,7 +110,7 @@ class ClientCall:
 
     @property
     def is_sent(self) -> bool:
-        """Whether the server may have received the whole request."""
+        """Whether the server may have received all request data sent so far."""
         stream = self.stream
         is_seen = stream.id <= self.connection.last_seen_id
         is_refused = stream.ending is not None and stream.ending.code == ErrorCode.REFUSED_STREAM
@@ -116,7 +118,7 @@ class ClientCall:
 
     @property
     def announced_bytes(self) -> int:
-        """The declared size of the partial message that `take` has seen, or 0 if unknown."""
+        """The declared size of the next buffered message, or 0 if unknown."""
         return self._reader.announced_bytes
 
     @property
@@ -145,7 +147,7 @@ class ClientCall:
         return message
 
     async def read(self) -> bytes | None:
-        """Wait for the next message. Return None once the call has finished, and see `failure` for its status."""
+        """Return the next message, waiting if needed, or None at the end. `failure` then has the call's status."""
         while (message := self.take()) is None and not self.is_over:
             with suppress(StreamEnded):
                 self._reader.feed(await self.stream.read() or b"")
@@ -160,7 +162,7 @@ class ClientCall:
         return CallFailed(StatusCode.INTERNAL, "the response contains no message") if message is None else message
 
     def failure(self) -> CallFailed | None:
-        """Return the failure of a finished call; None if its status is OK."""
+        """Return the failure of a finished call; None if its status is OK and the client rejected no message."""
         headers = self.stream.trailers or self.stream.headers or []
         fields = dict(headers)
         status = fields.get(b"grpc-status")
