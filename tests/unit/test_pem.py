@@ -174,7 +174,7 @@ def test_key_that_grpc_rejects_is_named(
 ) -> None:
     (certificate,) = certificates_in(read_pem(authority.issue_for(key).cert))
     reason = why_not_for_grpc(certificate)
-    assert reason == (kind and f"its key is {kind}, and gRPC accepts only RSA, or ECDSA on P-256 or P-384")
+    assert reason == (kind and f"its key is {kind}, and gRPC's C library accepts only RSA, or ECDSA on P-256 or P-384")
 
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="openssl is not installed")
