@@ -115,7 +115,7 @@ class AsyncCoordination:
     def announce(
         self, key: bytes | str, value: bytes | str = b"", *, ttl_seconds: float = 10.0
     ) -> AbstractAsyncContextManager[AsyncAnnouncement]:
-        """Register a key for the duration of a block. If this process dies, the key expires after `ttl_seconds`.
+        """Register a key for the duration of a block. If this process dies, the key expires after about `ttl_seconds`.
 
             async with client.announce("services/web/host-3", "10.0.0.3:80"):
                 await serve()

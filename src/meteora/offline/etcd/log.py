@@ -99,8 +99,10 @@ def read_log(directory: Path, since_index: int, applied_index: int) -> Log:
                     _take(log, frame, applied_index)
         except (BackupDamaged, DecodeError) as error:
             raise BackupDamaged(f"{path} is corrupt: {error}") from error
-    if not (log.cluster_id and log.member_id) or log.last_index < max(applied_index, log.commit_index):
+    if log.last_index < max(applied_index, log.commit_index):
         raise BackupDamaged(f"the log in {directory} ends at entry {log.last_index}, before the last committed entry")
+    if not (log.cluster_id and log.member_id):
+        raise BackupDamaged(f"the log in {directory} has no cluster id or member id")
     return log
 
 
