@@ -1,12 +1,12 @@
 """Startup and shutdown of a node's components, which stop in reverse order.
 
-1. Lock the data directory and plan the startup. A node that may not start must touch nothing else.
-2. Load the certificates and bind all ports, so that a port conflict is detected before any membership change.
+1. Lock the data directory and plan the startup. A node that fails this step must touch nothing else.
+2. Load the certificates and bind the ports, to detect a port conflict before joining a cluster.
 3. Join or bootstrap a cluster if necessary, and open the storage (`meteora.server.local_member`).
 4. Start Raft, and then serve on the ports. During an in-place migration, probes are served from step 3 on.
 
-On shutdown, the node drains its client connections while it transfers leadership or, if so configured, leaves the
-cluster. It then stops its servers, and closes the storage after all writers have stopped.
+On shutdown, the node drains its client connections while it prepares to stop, which may transfer leadership or leave
+the cluster. It then stops its servers, and closes the storage after all writers have stopped.
 """
 
 import asyncio
@@ -54,7 +54,7 @@ fails sooner.
 """
 
 GRACE_SECONDS = 1.0
-"""Seconds that in-flight requests have to finish at shutdown before they are aborted."""
+"""Seconds that in-flight requests on the client port have to finish at shutdown."""
 
 ABORT_RESPONSE_SECONDS = 0.5
 """Additional seconds for sending error responses to the aborted requests."""
@@ -310,7 +310,7 @@ class Server:
             raise
 
     def _ensure_unmoved(self) -> None:
-        """Raise `DirectoryMoved` if the data directory was moved.
+        """Raise `DirectoryMoved` if `_check_directory` found that the data directory was moved.
 
         This error takes precedence, because a restart after another error could set aside the data that is now at the
         path.

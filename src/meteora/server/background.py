@@ -1,6 +1,6 @@
 """Supervision of a node's background tasks.
 
-No failure is silent: a failed task either stops the node, or is logged and restarted.
+A supervised task that fails either stops the node, or is logged and restarted.
 """
 
 import asyncio

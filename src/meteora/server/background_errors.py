@@ -1,4 +1,4 @@
-"""Monitoring of RocksDB's background errors, which it counts but reports only by failing a later write."""
+"""Monitoring of RocksDB's background errors, which could otherwise go unnoticed until a write fails."""
 
 import asyncio
 from collections.abc import Callable

@@ -25,7 +25,7 @@ _log = get_logger("server")
 
 
 async def persist_feature_level(node: Node, disk: NodeDisk) -> None:
-    """Persist each feature level that the cluster reaches, until cancelled. Raises `DataDirectoryError`."""
+    """Persist the cluster's feature level when it rises, until cancelled. Raises `DataDirectoryError`."""
     directory = disk.directory
     while True:
         node.feature_level.raised.clear()

@@ -27,7 +27,7 @@ async def watch_directory(disk: NodeDisk) -> None:
 
 
 def check_directory(disk: NodeDisk) -> DirectoryMoved | None:
-    """Return an error if the path no longer refers to the open data directory. Blocks.
+    """Return an error if the path no longer refers to the open data directory. This call blocks.
 
     On a host without /proc, exit immediately instead, because a graceful shutdown would write to that path.
     """

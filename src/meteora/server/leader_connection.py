@@ -40,7 +40,7 @@ class LeaderConnection:
     """A reusable connection to the current leader, for one call at a time. Calls raise `RequestError`."""
 
     def __init__(self, dialler: Dialler, authorization: Callable[[], str]) -> None:
-        """`authorization` proves to the leader that this node is a member."""
+        """Prepare the connection. `authorization` returns this node's proof of membership, if it has one."""
         self._dialler = dialler
         self._authorization = authorization
         self._address = ""

@@ -2,8 +2,8 @@
 
 One batch is in flight at a time, and clients share it fairly. If the response is lost, or the leader cannot yet
 determine whether a lease has expired, the request is retried until its deadline. This is safe because renewing twice is
-harmless. A lease that is about to expire therefore does not delay the others. A leader change triggers a retry without
-waiting for the old leader's response.
+harmless. Requests that already have a result don't wait for the retry. A leader change triggers a retry without waiting
+for the old leader's response.
 
 Each batch can cost a quorum round trip, so periodic renewals that arrive shortly after a batch may wait for the next
 one. A request never joins a batch in flight, because leadership must be confirmed after the request arrived.
@@ -30,7 +30,7 @@ GATHER_SECONDS: Final = 0.05
 """Seconds after sending a batch during which periodic renewals may be delayed for batching."""
 
 MAX_GATHERED: Final = 32
-"""Maximum number of delayed renewals. One more sends the batch immediately."""
+"""Maximum number of renewals delayed for batching. One more queues them all for sending."""
 
 PAUSE_SECONDS: Final = 0.02
 """Seconds before a request is retried."""
@@ -42,7 +42,7 @@ USERS_CHANGED: Final = -3
 """Sentinel TTL: the lease was not renewed, because the caller may have lost a permission."""
 
 Ask = Callable[[str, peer_pb2.LeasesReq, float], Awaitable[peer_pb2.LeasesReply]]
-"""Sends a request to the leader at a Raft address, with a timeout in seconds. Raises `RequestError`."""
+"""Function that sends a request to the leader at a Raft address, with a timeout in seconds. Raises `RequestError`."""
 
 
 class _Waiting:
@@ -57,7 +57,7 @@ class _Waiting:
         self.answer = answer
         self.client = client
         self.users_revision: int | None = None
-        """The auth revision that the leader must have to renew the lease, or None for any revision."""
+        """The auth revision on which the renewal is conditional, or None for an unconditional request."""
 
 
 class LeaseRequests:
@@ -101,7 +101,7 @@ class LeaseRequests:
         return self._add(_Waiting(leases, False, deadline, self._loop.create_future(), client), False)
 
     async def close(self) -> None:
-        """Fail all pending requests at shutdown."""
+        """Fail the pending requests at shutdown. Requests that await a retry fail when it is due."""
         self._is_closed = True
         self._queue_gathered()
         if self._task is not None:

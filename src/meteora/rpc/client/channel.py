@@ -22,7 +22,7 @@ _Metadata = Iterable[tuple[str, MetadataValue]]
 
 
 class Http2Channel:
-    """A channel to one server. Its single connection is opened by the first call.
+    """A channel to one server. Its single connection is opened on first use.
 
     `dial` opens the connection or raises `ConnectionError`. `max_message_bytes` is the maximum response size.
     """
@@ -163,7 +163,7 @@ class StreamCall:
         return "" if self._error is None else self._error.details() or ""
 
     def cancel(self) -> None:
-        """Cancel the call, unless it has ended."""
+        """Cancel the call if it is in progress."""
         if self._call is not None:
             self._call.cancel()
 

@@ -1,9 +1,9 @@
-"""The gRPC server. It runs coroutines on Meteora's own HTTP/2, many times faster than grpcio's server.
+"""The gRPC server, which runs coroutines on Meteora's own HTTP/2 implementation.
 
 `application` routes a call to its method. `serving` runs the handler in a task, with a `ServerCall`. `fast_path` and
-`duplex_call` use a `driver` to run the most frequent unary and streaming calls without a task. `running` tracks the
-calls in progress, and `admission` limits their memory. `server` connects these modules to `meteora.http2`. `json`
-serves calls over plain HTTP.
+`duplex_call` use a `driver` to run frequent unary and streaming calls without a task. `running` tracks the calls in
+progress, and `admission` limits the memory of large unary requests. `server` connects these modules to `meteora.http2`.
+`json` serves calls over plain HTTP.
 
 Rule: a handler fails its call by raising `CallFailed`.
 """

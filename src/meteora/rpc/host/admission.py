@@ -1,6 +1,6 @@
-"""Admission control that limits the total memory of large requests in progress.
+"""Admission control for the memory of large requests. gRPC request streams are not counted.
 
-A request stays in memory until its response is sent, including while the node waits for its peers.
+A request is counted until its call finishes, including while the node waits for its peers.
 """
 
 from collections import Counter
@@ -14,13 +14,13 @@ LONG_BYTES: Final = 4 << 10
 """Messages up to this size are not counted, because the concurrent request limit bounds their memory."""
 
 MAX_BYTES: Final = 128 << 20
-"""Soft limit on the total bytes of a server's large requests: see `meteora.fairness.is_admitted`. A request is
-typically in memory twice, encoded and decoded.
+"""Soft limit on the total bytes that one `Admission` counts: see `meteora.fairness.is_admitted`. A request is typically
+in memory twice, encoded and decoded.
 """
 
 
 class Admission:
-    """One server's accounting of large requests. Rejected calls get `refusal_metadata` as trailers."""
+    """One server's accounting of large requests. Its rejection errors carry `refusal_metadata`."""
 
     def __init__(self, refusal_metadata: Sequence[tuple[str, str]]) -> None:
         self._refusal_metadata = refusal_metadata
@@ -39,7 +39,7 @@ class Admission:
         return count
 
     def leave(self, count: int, client: Client = None) -> None:
-        """Release the bytes of a finished call."""
+        """Release the bytes that `enter` charged."""
         self.bytes -= count
         self._held[client] -= count
         if not self._held[client]:

@@ -22,7 +22,7 @@ from meteora.rpc.wire.metadata import encode_metadata
 from meteora.rpc.wire.status import CallFailed, StatusCode, number_of, status_headers
 
 RefusalCode = Callable[[str, Mapping[bytes, bytes]], grpc.StatusCode]
-"""Function that returns the status code for a call rejected by a limit, given the call's path and metadata."""
+"""Function that returns the status code for a call that the HTTP/2 layer rejects, given its path and metadata."""
 
 _TEXT: Final = (b"content-type", b"text/plain; charset=utf-8")
 
@@ -39,7 +39,7 @@ class Application:
     ) -> None:
         """Create an application with no methods.
 
-        `reserved_services` have a separate request limit. Calls rejected by a limit get `refusal_metadata`.
+        `reserved_services` have a separate concurrency limit. Overload rejections carry `refusal_metadata`.
         """
         self._reserved = frozenset(reserved_services)
         self._refusal_headers = encode_metadata(refusal_metadata)

@@ -3,9 +3,9 @@
 Invariants:
 
 - The status is sent exactly once and last, unless the stream was reset or the connection was lost.
-- Interrupting a call cancels its handler and discards the handler's response. Deadlines and server shutdown interrupt
-  calls. If the stream ends early, it cancels the task.
-- A streaming handler blocks while the client is not reading. The stream queues at most one write per call.
+- Deadlines and server shutdown interrupt calls. An interruption cancels the handler, and a unary response that it
+  returns afterwards is discarded. If the stream ends early, it cancels the task.
+- `write` waits for the stream's queue to drain, so a slow client applies backpressure to a streaming handler.
 """
 
 import asyncio
@@ -136,7 +136,11 @@ class ServerCall:
         return None if self._deadline is None else max(self._deadline - self._loop.time(), 0.0)
 
     def begin(self) -> None:
-        """Register the call as the first step of its task. Raise `CallFailed` for a malformed or zero timeout."""
+        """Register the call as the first step of its task.
+
+        Unless the request has the `FROM_ARRIVAL` header, start its timeout, if any, and raise `CallFailed` if the
+        timeout is malformed or zero.
+        """
         self.task = asyncio.current_task(self._loop)
         self._running.add(self)
         self._measure()
@@ -144,7 +148,7 @@ class ServerCall:
             self._limit_time()
 
     async def read_only(self) -> bytes:
-        """Return the single request message, which stays in memory until the call finishes.
+        """Read, admit and return the single request message.
 
         Raise `CallFailed` if there is a second message. A second message that arrives later interrupts the call.
         """
@@ -165,7 +169,7 @@ class ServerCall:
             self.interrupt(TooManyMessages())
 
     def admit(self, count: int) -> None:
-        """Set the bytes charged for the request to `count`. Raise `CallFailed` if admission rejects it."""
+        """Release any earlier charge and admit a request of `count` bytes. Raise `CallFailed` on rejection."""
         self._release_memory()
         self._admitted_bytes = self._admission.enter(count, self.stream.peer)
 
@@ -192,7 +196,7 @@ class ServerCall:
         self._timer = self._loop.call_at(self._deadline, self.interrupt, expiry())
 
     def interrupt(self, reason: CallFailed) -> None:
-        """Cancel the handler and end the call with `reason`, unless it has ended or is already interrupted."""
+        """Cancel the handler so that the call ends with `reason`, if it is running and not yet interrupted."""
         if self._interruption is None and not self._has_ended and self.task is not None:
             self._interruption = reason
             self.task.cancel()

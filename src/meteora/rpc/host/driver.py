@@ -16,14 +16,14 @@ class Driver:
 
     def __init__(self) -> None:
         self.awaited: asyncio.Future[Any] | None = None
-        """The future that the coroutine is awaiting, or None if it is running or has finished."""
+        """The future that the coroutine is awaiting, or None if it is not suspended."""
         self._steps: Generator[Any, None, None] | None = None
         self._must_cancel = False
 
     def start(self, coroutine: Coroutine[Any, Any, None]) -> None:
-        """Run the coroutine until it first suspends.
+        """Run the coroutine until it first suspends or finishes.
 
-        Call this from a callback. Inside a task, the coroutine would see the caller's task as the current task.
+        The caller must not run in a task, or the coroutine would see that task as the current task.
         """
         self._steps = coroutine.__await__()
         self._step(None)

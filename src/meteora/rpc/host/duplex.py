@@ -38,7 +38,7 @@ class Duplex:
         self._woken: asyncio.Future[None] | None = None
 
     async def open(self) -> None:
-        """Admit the call. It runs without a task: see `meteora.rpc.host.driver`."""
+        """Admit the call. This method may run without a task: see `meteora.rpc.host.driver`."""
 
     def is_full(self) -> bool:
         """Return whether the handler can't accept another request now."""

@@ -21,8 +21,8 @@ from meteora.rpc.wire.parts import Parts
 from meteora.rpc.wire.status import CallFailed, StatusCode, status_headers
 
 TIMER_SECONDS: Final = 0.25
-"""Longest timeout, in seconds, that is enforced with a timer. The handler enforces longer timeouts: it receives the
-timeout, and the node checks deadlines on every tick.
+"""Longest timeout, in seconds, that the fast path enforces with a timer. The handler receives the timeout and must
+enforce longer ones.
 """
 
 _TIMEOUT: Final = b"grpc-timeout"

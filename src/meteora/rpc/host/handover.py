@@ -1,7 +1,4 @@
-"""Delivery of streamed requests directly from the socket's read callback.
-
-No task is woken. A request that fills exactly one frame bypasses all queues and buffers.
-"""
+"""Delivery of streamed gRPC requests from the socket's read callback, without waking a task for each."""
 
 import asyncio
 from collections.abc import AsyncIterator, Callable

@@ -1,7 +1,7 @@
-"""A server's listening sockets, one for each address that its host name resolves to.
+"""Binding and listening for a server's TCP and Unix sockets.
 
 Rule: a port conflict must fail early. SO_REUSEPORT is never set, and binding is a separate step before listening. A
-node therefore detects another listener on its address before it joins a cluster.
+node therefore detects an existing listener on its address before it joins a cluster.
 """
 
 import errno
@@ -47,7 +47,7 @@ def bind(host: str, port: int, *, is_dual_stack: bool = False) -> list[socket.so
     """Bind `port` on each address of `host`, without listening. Port 0 picks a port that is free on all.
 
     Addresses that this machine lacks, such as `::1` without IPv6, are skipped. On failure, raise `AddressInUse` with
-    the reason. With `is_dual_stack`, 0.0.0.0 also binds all IPv6 addresses.
+    the reason. With `is_dual_stack`, 0.0.0.0 also binds all IPv6 addresses. With `UNIX_PORT`, `host` is a socket path.
     """
     if port == UNIX_PORT:
         return [_bound_to_path(host)]
@@ -65,7 +65,7 @@ def bind(host: str, port: int, *, is_dual_stack: bool = False) -> list[socket.so
 
 
 def _bound_to_path(path: str) -> socket.socket:
-    """Bind a Unix socket. Replace a stale socket file left by a dead process, but no other file."""
+    """Bind a Unix socket. Replace a socket file that refuses connections, but no other file."""
     try:
         if Path(path).is_socket():
             with socket.socket(socket.AF_UNIX) as probe:

@@ -11,7 +11,7 @@ from meteora.rpc.wire.parts import Parts
 from meteora.rpc.wire.status import CallFailed, StatusCode
 
 Handler: TypeAlias = "grpc.RpcMethodHandler[Any, Any]"
-"""Quoted because the class is generic only in the type stubs."""
+"""A grpcio method handler. The alias is quoted because the class is generic only in the type stubs."""
 
 
 @dataclass(frozen=True, slots=True)

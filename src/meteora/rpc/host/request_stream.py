@@ -1,4 +1,4 @@
-"""The request iterator passed to streaming handlers."""
+"""The iterator over a gRPC request stream, for handlers that run in a task."""
 
 import asyncio
 from typing import Any, Final

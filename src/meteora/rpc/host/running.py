@@ -91,7 +91,7 @@ class Running:
         return [call.awaited for call in self.fast_calls if call.awaited is not None]
 
     async def wait_for_end(self) -> None:
-        """Wait until all calls have ended. Call it after all streams have ended."""
+        """Wait until all gRPC calls have ended. The caller must end their streams first."""
         while waited_for := [*self._tasks, *self._awaited()]:
             await asyncio.wait(waited_for)
 

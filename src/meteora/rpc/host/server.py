@@ -61,10 +61,11 @@ class RpcServer:
     ) -> None:
         """Create a server for `host` and `port`, and for the URLs in `more`. Plaintext URLs ignore `tls`.
 
-        If `http_only` is not empty, its addresses serve only the web application, and all other addresses serve only
-        gRPC. With `is_dual_stack`, host 0.0.0.0 also accepts IPv6, unless another URL uses IPv6 on the same port.
+        If `http_only` is not empty and `serve_web` is called, those addresses serve only the web application, and all
+        others serve only gRPC. With `is_dual_stack`, host 0.0.0.0 also accepts IPv6, unless another URL uses IPv6 on
+        the same port.
 
-        Requests that exceed `bounds` are rejected with `refusal_metadata`. `reserved_services` have a separate limit.
+        For `reserved_services` and `refusal_metadata`, see `Application`.
         """
         self.port = port
         """The port. `bind` replaces 0 with the actual port."""
@@ -102,7 +103,7 @@ class RpcServer:
         self._application.add_duplex_methods(service_name, methods)
 
     def refuse_by(self, code: RefusalCode) -> None:
-        """Set the function that chooses the status code for calls rejected by a limit."""
+        """Set the function that chooses the status code for calls that the HTTP/2 layer rejects."""
         self._application.refusal_code = code
 
     def screen_long_requests(self, screen: Screen) -> None:
@@ -154,9 +155,9 @@ class RpcServer:
         )
 
     def bind(self) -> None:
-        """Bind the addresses without accepting connections. `start` calls this if necessary.
+        """Bind the addresses without accepting connections. Raise `AddressInUse` on failure.
 
-        Call it earlier to detect a port conflict before advertising the address. Raise `AddressInUse` on failure.
+        `start` binds them if necessary. An earlier call detects a port conflict before the address is advertised.
         """
         if not self._bound:
             # The first address uses TLS if the server has TLS configured.
@@ -201,8 +202,7 @@ class RpcServer:
     async def stop(self, grace_seconds: float | None) -> None:
         """Stop accepting calls. Wait up to `grace_seconds` (None means 0), then cancel the remaining calls.
 
-        On return, all tasks have finished and all sockets are closed. It is safe to call this at any time, and
-        repeatedly.
+        Close the sockets and wait for the handlers to finish. This may be called before `start`, and repeatedly.
         """
         self._release()
         if self._is_started:

@@ -158,14 +158,14 @@ class MessageReader:
 
 
 class TooLarge(CallFailed):
-    """A message exceeds the receiver's limit. No handler has seen it."""
+    """A message exceeds the receiver's size limit."""
 
     def __init__(self, sizes: str) -> None:
         super().__init__(StatusCode.RESOURCE_EXHAUSTED, f"Received message larger than max ({sizes})")
 
 
 class UnknownEncoding(CallFailed):
-    """The message uses an unsupported compression. The response lists the supported encodings."""
+    """A message uses an unsupported compression."""
 
     def __init__(self, encoding: bytes) -> None:
         details = f"messages compressed with {encoding.decode('latin-1')!r} are not supported"

@@ -48,7 +48,7 @@ def encode_metadata(metadata: Iterable[tuple[str, MetadataValue]]) -> list[Heade
 
 
 def response_headers(metadata: Iterable[tuple[str, MetadataValue]]) -> list[Header]:
-    """Encode metadata and strip spaces around values, which clients reject (RFC 9113, section 8.2.1)."""
+    """Encode metadata and strip spaces around values, as RFC 9113, section 8.2.1, requires."""
     return [(name, value.strip(b" ")) for name, value in encode_metadata(metadata)]
 
 

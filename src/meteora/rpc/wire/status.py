@@ -1,7 +1,7 @@
 """Call status: the code, the human-readable message, and their encoding in HTTP trailers.
 
-Rule: `grpc-message` is always printable ASCII without surrounding whitespace, and is truncated to fit clients' trailer
-size limit. A client that rejects the trailers never sees the status.
+Rule: an outgoing `grpc-message` is printable ASCII without surrounding whitespace, and is truncated to fit
+`MAX_TRAILERS_BYTES`. A client that rejects the trailers never sees the status.
 """
 
 from collections.abc import Iterable
@@ -56,7 +56,7 @@ _NUMBERS: Final = frozenset(StatusCode)
 
 
 class CallFailed(Exception):
-    """A status other than OK. The server raises it to fail a call, and the client returns it as a result."""
+    """The status of a failed call. The server raises it, and `ClientCall.failure` returns it."""
 
     def __init__(
         self,
@@ -111,7 +111,7 @@ def shortened(details: str) -> str:
 
 
 def _encoded(details: str, max_bytes: int) -> bytes:
-    """Percent-encode a status message as UTF-8, truncated to `max_bytes`. Printable ASCII except % is kept."""
+    """Shorten a status message and percent-encode it as UTF-8, truncated to `max_bytes`."""
     details = shortened(details)
     while len(encoded := quote(details, safe=_LITERAL, errors="replace")) > max(max_bytes, 0):
         # A character encodes to at most 12 bytes, so at least this many characters must be removed.

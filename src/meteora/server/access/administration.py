@@ -1,4 +1,4 @@
-"""Validates logins and changes to users and roles against the current state, and writes them.
+"""Validation and writing of logins and of changes to users and roles.
 
 A change is validated again and retried if another change was applied first (see `meteora.state.users`).
 
@@ -6,8 +6,8 @@ Rules:
 
 - While authentication is enabled, the root user must exist and have a password and the root role. A change that would
   violate this is rejected. With `--cert-users`, root needs no password.
-- The caller must have permission in the state against which the change is validated. A permission revoked before that,
-  even while a password was being hashed, does not count.
+- The caller must have permission when the change is validated. A permission revoked before that, even while a password
+  was being hashed, does not count.
 - The root role exists implicitly and needs no permissions. etcd clients may still add it.
 """
 
@@ -50,19 +50,19 @@ from meteora.state.users import (
 )
 
 MAX_NAMES: Final = 10_000
-"""Maximum number of users, and of roles. All are held in memory."""
+"""Number of users, or of roles, at which `add_user` or `add_role` rejects more. All are held in memory."""
 
 MAX_PERMISSIONS: Final = 1_000
-"""Maximum number of permissions per role."""
+"""Number of permissions in a role at which `grant_permission` rejects more."""
 
 MAX_TOKENS: Final = 50_000
-"""Limit on stored tokens. A sweep evicts even valid ones to enforce it; see `_tokens_to_evict`.
+"""Soft limit on stored tokens. A sweep evicts even valid ones to return to it; see `_tokens_to_evict`.
 
 A Go client with a lease and a watch gets three tokens at startup, and two more when it loses its node.
 """
 
 SWEEP_SECONDS: Final = 1.0
-"""Minimum seconds between token sweeps."""
+"""Minimum seconds between one node's token sweeps."""
 
 MAX_SWEPT: Final = 2_000
 """Maximum expired tokens removed per sweep, unless `MAX_TOKENS` requires more. A sweep blocks the event loop."""
@@ -86,7 +86,7 @@ class Login:
 
 
 class Administration:
-    """Serves logins and changes to users and roles, on any node."""
+    """The handler of logins and of changes to users and roles, on a leader or a follower."""
 
     def __init__(
         self,
@@ -97,7 +97,7 @@ class Administration:
         has_cert_users: bool = False,
         line: LeaderConnection | None = None,
     ) -> None:
-        """`line` is the connection for `UsersTurn` requests to the leader. A single node needs none."""
+        """Use `line` for `UsersTurn` requests to the leader. A single node needs none."""
         self._has_cert_users = has_cert_users
         self._node = node
         self._grouping = Grouping(node, OwnTurn(node, line))
@@ -107,7 +107,7 @@ class Administration:
         self._next_sweep_at = -inf
 
     async def close(self) -> None:
-        """Stop writing changes."""
+        """Fail the pending changes to users and roles, and stop their writer task."""
         await self._grouping.close()
 
     # Logins
@@ -117,11 +117,11 @@ class Administration:
     ) -> Login:
         """Check the password of a client at `address`, and issue a token.
 
-        `deadline` is in loop time and is extended by the duration of the password check. So in a reconnect storm, a
-        login waits for as long as its caller does. With `is_renewable`, each use renews the token.
+        `deadline` is in loop time and is extended by the duration of the password check, including its queueing in a
+        reconnect storm. With `is_renewable`, using the token keeps it alive.
 
-        Raises `Unauthenticated`, `Overloaded`, `ChangeRefused` if authentication is disabled, and the errors of
-        `write_change`.
+        Raises `InvalidRequest`, `Unauthenticated`, `Overloaded`, `ChangeRefused` if authentication is disabled, and the
+        errors of `write_change`.
         """
         if len(name) > MAX_NAME_CHARACTERS:
             raise InvalidRequest(f"a name may have at most {MAX_NAME_CHARACTERS} characters")
@@ -207,7 +207,10 @@ class Administration:
     # Users
 
     async def add_user(self, name: str, password: str, call: CallContext) -> None:
-        """Add a user. An empty password disables password login. See `_change` for the errors."""
+        """Add a user. An empty password disables password login.
+
+        Raises `InvalidRequest` for an invalid name, and the errors of `Passwords.hash` and `_change`.
+        """
         _check_name(name)
         if ":" in name:
             raise InvalidRequest(
@@ -234,7 +237,7 @@ class Administration:
         await self._change(change, call)
 
     async def change_password(self, name: str, password: str, call: CallContext) -> None:
-        """Change a user's password and revoke its tokens. See `_change` for the errors."""
+        """Change a user's password and revoke its tokens. See `Passwords.hash` and `_change` for the errors."""
         if not password:
             raise InvalidRequest("a password can't be empty")
         await self._set_hash(name, await self._hash(password), call)
@@ -389,10 +392,11 @@ def _root_is_needed() -> UsersChangeRefused:
 
 
 def _tokens_to_evict(tokens: Mapping[bytes, Token]) -> list[bytes]:
-    """Return the digests of the tokens to remove: long-expired ones, or those that expire first.
+    """Return the digests of the tokens to remove.
 
-    Logins are cheap, so if one user would still hold half of `MAX_TOKENS` after the eviction, only its tokens are
-    evicted to meet the limit.
+    Choose long-expired tokens if that meets `MAX_TOKENS`. Otherwise choose those that expire first. In that case, if
+    the user with the most tokens would keep at least half of `MAX_TOKENS`, choose only among that user's: logins are
+    cheap.
     """
     oldest_ms = time() * 1000 - EXPIRED_KEPT_MS
     expired = [digest for digest, token in tokens.items() if token.expires_at_ms < oldest_ms]

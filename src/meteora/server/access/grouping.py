@@ -68,7 +68,7 @@ class _Group:
         self.changes.append(change)
 
     def merged(self) -> Change:
-        """Merge the group into one change. Only the last change can affect more than users and roles."""
+        """Merge the group into one change. Fields other than revision, users and roles come from the last."""
         users = {name: user for each in self.changes for name, user in each.users.items()}
         roles = {name: role for each in self.changes for name, role in each.roles.items()}
         return self.changes[-1]._replace(revision=self.revision, users=users, roles=roles)
@@ -85,7 +85,7 @@ class _Waiting:
 
 
 class Grouping:
-    """Writes one node's changes, oldest first. A group is written even if some of its callers cancel."""
+    """The queue and writer of one node's changes. Cancelling a caller does not cancel a group in flight."""
 
     def __init__(self, node: Node, turn: OwnTurn) -> None:
         self._node = node
@@ -155,7 +155,10 @@ class Grouping:
             self._answer(taken, None)
 
     def _decide(self, candidates: list[_Waiting]) -> _Group | None:
-        """Return the next group and mark its changes as in flight. Reject changes that the applied state rules out."""
+        """Return the next group, or None, and mark its changes as in flight.
+
+        Reject unauthorized changes, and invalid ones that precede the group's first change.
+        """
         users, group = self._node.users, None
         for each in candidates:
             try:

@@ -1,14 +1,14 @@
-"""Login throttling against password guessing.
+"""Per-node login throttling against password guessing.
 
 Rules:
 
 - After `FREE_FAILURES`, the delay doubles with each failure, up to a maximum. Failures are counted per name, per
   address, and per pair of both.
-- At an address from which a user has logged in before, only that pair's failures count. So failures under the same name
-  elsewhere don't lock the user out.
-- A repeated wrong password is not a new guess: it delays only attempts with that name and password. So a client with a
-  stale password locks out neither its user's other clients nor those behind the same proxy.
-- The tables are bounded. An evicted name or address starts again with no failures.
+- At an address from which a user is known to have logged in, the per-name and per-address counts don't apply. So
+  failures under the same name elsewhere don't lock the user out.
+- Repeating a recent wrong password is not a new guess: it delays only attempts with that name and password. So a client
+  that retries a stale password locks out neither its user's other clients nor those behind the same proxy.
+- The tables are bounded. An evicted count starts again at zero.
 """
 
 import hmac
@@ -49,7 +49,7 @@ class Logins:
         self._failed: OrderedDict[tuple[str, str], _Failed] = OrderedDict()
         """Failures by user and address. An empty user or address matches any."""
         self._trusted: OrderedDict[tuple[str, str], None] = OrderedDict()
-        """The (user, address) pairs that have logged in successfully."""
+        """The (user, address) pairs of the most recent successful logins."""
         self._guesses: OrderedDict[bytes, _Failed] = OrderedDict()
         """Failures by `fingerprint`, the oldest first."""
         self._key = os.urandom(32)

@@ -13,7 +13,7 @@ WAIT_SECONDS: Final = 1.5 * TURN_SECONDS
 
 
 class OwnTurn:
-    """Acquires and releases the leader's advisory lock on auth changes. Without it, members' changes may conflict."""
+    """A client of the leader's advisory lock on auth changes, which reduces conflicts between members."""
 
     def __init__(self, node: Node, line: LeaderConnection | None) -> None:
         self._node = node

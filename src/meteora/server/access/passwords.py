@@ -5,11 +5,11 @@ user migrated from etcd keeps its bcrypt hash, with etcd's cost, until its passw
 
 Rules:
 
-- A wrong password costs a full hash, whether or not the user exists. Hashing uses at most one core.
+- A check for an unknown user verifies a dummy hash, so that it is slow too. Hashing uses at most one core.
 - One check runs at a time, and its result is counted before the next starts, even if its caller has cancelled. So
   neither concurrent nor cancelled guesses bypass the throttling in `meteora.server.access.logins`.
 - A correct password is cached as an HMAC of itself and its stored hash, under a random key. A check consults the cache
-  only after queueing and throttling. No password is stored or logged.
+  only after queueing and throttling. No plaintext password is cached or logged.
 """
 
 import asyncio
@@ -35,7 +35,7 @@ MAX_WAITING: Final = 4_096
 MAX_PASSWORD_BYTES: Final = 1024
 
 BCRYPT_PASSWORD_BYTES: Final = 72
-"""bcrypt, and so etcd, ignores the rest of a longer password."""
+"""Bytes of a password that bcrypt uses. Verification ignores the rest."""
 
 BCRYPT_HASH: Final = re.compile(r"\$2[abxy]\$(0[4-9]|[12][0-9]|3[01])\$[./A-Za-z0-9]{53}")
 """A bcrypt hash: the version, the cost, and the salt with the digest."""
@@ -50,7 +50,7 @@ T = TypeVar("T")
 
 
 class Passwords:
-    """Hashes and verifies passwords. Use it on one event loop, and call `close` when done."""
+    """A password hasher and verifier. The caller must use it on one event loop, and `close` it."""
 
     def __init__(self, bcrypt_cost: int | None = None) -> None:
         """With `bcrypt_cost`, new hashes use etcd's bcrypt format where possible."""

@@ -1,1 +1,1 @@
-"""Client activity on a node. Each request produces a `record` for the logs and `meteora top`."""
+"""Client activity on a node: request records for the logs and `meteora top`."""

@@ -4,7 +4,8 @@ See docs/reference/audit-log.md for the fields.
 
 Rules:
 
-- Only the message fields in the allowlist `_SHOWN` are logged, so new fields are omitted by default.
+- A line's `request` and `response` show only the fields in the allowlist `_SHOWN`, so new field names are omitted by
+  default.
 - Anyone can send calls that are refused, so these must not displace applied ones. Their lines are truncated and
   rate-limited, and use only spare queue and disk space. Omitted lines are counted.
 """
@@ -27,7 +28,7 @@ from meteora.server.requests.etcd_errors import EtcdError
 from meteora.state.users import Users
 
 FLUSH_SECONDS: Final = 0.02
-"""Maximum seconds to buffer lines. Waking the writer thread costs more than formatting many lines."""
+"""Seconds after which buffered lines go to the writer thread. Waking it costs more than formatting many lines."""
 
 FLUSH_CHARACTERS: Final = 1 << 20
 
@@ -80,7 +81,7 @@ class AuditLog:
         return self._file.lost_lines
 
     def take(self, record: Record) -> None:
-        """Log a request record."""
+        """Log a request record. The line of a refused call may be truncated or omitted."""
         if record.ended_at != self._beginning_at:
             self._beginning_at, self._beginning = record.ended_at, self._now()
         if record.error is not None and self._is_refused(record):
@@ -227,7 +228,7 @@ def _bytes(name: str, data: bytes) -> str:
 
 
 def _shown(message: object) -> dict[str, Any]:
-    """Return the allowlisted fields of a message or a tuple of messages."""
+    """Return the allowlisted fields of a message or a tuple of messages. Omit zero values except enums."""
     fields: dict[str, Any] = {}
     for each in message if isinstance(message, tuple) else ():
         fields.update(_shown(each))

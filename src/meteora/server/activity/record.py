@@ -1,9 +1,9 @@
-"""Per-request records, and the journal that receives them when a request finishes.
+"""Per-request records, and the journal that dispatches them.
 
 Rules:
 
-- A service stores only references to objects that it already has. Formatting is deferred to the consumers.
-- Output derived from a record never contains a value, a password or a token.
+- Recording must be cheap: a service stores references, and the consumers do the formatting.
+- Output derived from a record must not contain a key's value, a password or a token.
 """
 
 import asyncio
@@ -31,13 +31,13 @@ SLOW_SECONDS: Final = 0.5
 """Minimum duration in seconds for a request to be logged as slow."""
 
 LOGGED_AGAIN_SECONDS: Final = 10.0
-"""Length in seconds of the window in which slow requests are logged once per host, user and method."""
+"""Seconds in which slow requests are logged at most once per host, user and method."""
 
 MAX_LOGGED: Final = 1_000
 """Maximum number of rate-limited log lines per window."""
 
 SHOWN_KEY_BYTES: Final = 256
-"""Maximum bytes of a key in the server log."""
+"""Maximum bytes of a key shown in a warning about a slow request or a large delete."""
 
 _log = get_logger("requests")
 
@@ -53,7 +53,7 @@ class Named:
 
 
 class Record:
-    """One request, or one operation of a batch."""
+    """One request, one operation of a batch, or one message of a stream."""
 
     def __init__(self, journal: "Journal", rpc: Rpc, remote: Remote, began_at: float) -> None:
         self.journal = journal
@@ -98,7 +98,7 @@ class Record:
             self.revision = result.revision
 
     def split(self) -> "Record":
-        """Return a separate record for the most recently recorded operation of a batch."""
+        """Return a separate record for the latest batch operation or stream message."""
         part = Record(self.journal, self.rpc, self.remote, self.began_at)
         part.user, part.verb, part.subject = self.user, self.verb, self.subject
         part.size_bytes, part.error, part.is_audited = self.size_bytes, self.error, self.verb != "get"
@@ -134,7 +134,7 @@ class Record:
         self.error = self.parts = None
 
     def named(self) -> list[Named]:
-        """Return the accessed keys. For a transaction without a recorded effect, include all branches."""
+        """Return the keys of gets, puts and deletes. Without a recorded effect, include all branches."""
         subject = self.subject
         if isinstance(subject, bytes):
             return [Named(self.verb, subject)]

@@ -27,7 +27,7 @@ class Sample:
         self.reads = self.writes = self.size_bytes = 0
 
     def take(self, record: Record) -> None:
-        """Count a client request for its client, its host and each prefix that it accesses."""
+        """Count a client request for its client, its host, and the prefix of each key or range start."""
         if record.is_from_peer:
             return
         reads, writes, size_bytes = (0, 1, record.size_bytes) if record.is_audited else (1, 0, record.size_bytes)

@@ -1,12 +1,13 @@
 """Unary calls over the Connect protocol (connectrpc.com/docs/protocol), for curl and browsers.
 
-Methods have the same paths as in gRPC. The request is JSON or binary protobuf, and the response uses the same format. A
-failed call returns a JSON error with a matching HTTP status. Trailers become headers with the prefix `trailer-`.
+Methods have the same paths as in gRPC. The request is JSON or binary protobuf, and a successful response uses the same
+format. A `CallFailed` becomes a JSON error with a matching HTTP status. Trailers become headers with the prefix
+`trailer-`.
 
 Rules:
 
 - Cross-origin requests are rejected unless allowed. See `reject_cross_origin`.
-- A compressed body reserves memory for the maximum message size, because 2 KiB can decompress to that size.
+- Until it is parsed, a compressed body counts as the maximum message size, because gzip can expand a thousandfold.
 """
 
 import json
@@ -45,7 +46,7 @@ _NAMES_BYTES: Final = 64 * 1024
 
 _OF_HTTP: Final = frozenset([b"connection", b"host", b"keep-alive", b"te", b"transfer-encoding", b"upgrade"])
 _CHALLENGE: Final = (b"www-authenticate", b'Bearer realm="meteora"')
-"""The header required in every 401 response (RFC 9110, section 15.5.2)."""
+"""The header that RFC 9110, section 15.5.2, requires in a 401 response."""
 
 _MAX_TIMEOUT_DIGITS: Final = 10
 _MAX_GRPC_TIMEOUT: Final = 10**8

@@ -1,12 +1,12 @@
 """A JSON API compatible with grpc-gateway, for etcd clients that don't use gRPC.
 
 A route maps an HTTP path to a method. The request body is parsed as JSON regardless of its content type, and a request
-stream is a sequence of JSON messages. Responses use the proto field names and omit zero values.
+stream is a sequence of JSON messages. Responses follow protobuf's JSON mapping, with the proto field names.
 
 Rules:
 
-- Each streamed message is one line, sent as one chunk, because clients parse chunk by chunk.
-- Errors include the fields of all grpc-gateway versions, because clients read either the old or the new fields.
+- Each streamed message is one line, sent as one chunk, because some clients parse chunk by chunk.
+- A failed call's error combines fields from old and new grpc-gateway versions, because clients may read either.
 """
 
 import json

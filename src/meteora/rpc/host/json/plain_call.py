@@ -2,10 +2,10 @@
 
 Rules:
 
-- Handlers use the same interface as for a gRPC call.
-- Large messages are converted on a thread, because 1 MiB of JSON would block the event loop. There is only one such
+- Handlers receive a `ServerCall`, as they do over gRPC, but must return or yield their responses.
+- Large messages are converted on a thread, because 1 MiB of JSON would block the event loop. A server has one such
   thread: base64 conversion still blocks the loop, so more threads would multiply the delay for other requests.
-- A large request reaches that thread only after the server's `screen` has accepted the caller.
+- If the server has a `screen`, a large request reaches that thread only after `screen` has accepted the caller.
 """
 
 import re
@@ -40,14 +40,14 @@ however small. They are counted by their opening brackets, including those insid
 """
 
 MAX_FIELDS: Final = 8 * MAX_OBJECTS
-"""Maximum total fields in a JSON body. List items have a separate limit of `MAX_OBJECTS`."""
+"""Maximum total fields in a JSON body. List items have a separate, approximate limit of `MAX_OBJECTS`."""
 
 _STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"?', re.DOTALL)
 """A JSON string. Unterminated strings also match, so that no byte is scanned twice."""
 
 MAX_RESPONSE_BYTES: Final = 256 << 20
-"""Limit on the total protobuf bytes of unary responses awaiting conversion. It also limits the JSON size of a response
-that is merged from several parts.
+"""Total protobuf bytes of unary responses awaiting conversion above which a large response is rejected. It also limits
+the JSON values of a response that is merged from several parts.
 """
 
 Write = Callable[[Iterable[Message]], bytes]
@@ -170,8 +170,8 @@ def _size_bytes(response: Message | bytes | Parts) -> int:
 def joined_json(parts: Iterator[dict[str, Any]], encode: Callable[[object], bytes]) -> bytes:
     """Merge parts into one JSON object, concatenating their lists.
 
-    Raise `CallFailed` if there are several parts and their JSON exceeds `MAX_RESPONSE_BYTES`. Parts are encoded one at
-    a time, because as Python objects they use twenty times their encoded size.
+    Raise `CallFailed` if there are several parts and their encoded values exceed `MAX_RESPONSE_BYTES`. Parts are
+    encoded one at a time, because as Python objects they can use twenty times their encoded size.
     """
     first, second = next(parts), next(parts, None)
     if second is None:
@@ -197,7 +197,7 @@ def _response_too_large() -> CallFailed:
 
 
 def described(path: str) -> MethodDescriptor | None:
-    """Return the descriptor of a method. The protos of gRPC's own services are in protobuf's default pool."""
+    """Return a method's descriptor, or None. gRPC's own services are in protobuf's default pool."""
     name = path.removeprefix("/").replace("/", ".")
     for pool in (POOL, descriptor_pool.Default()):
         with suppress(KeyError):
