@@ -39,7 +39,7 @@ from meteora.server.start.steps import Start
 from meteora.transport.interface import Identity, Transport
 
 READ_BYTES: Final = 128 << 20
-"""Bytes in one batch of disk reads if every value has the maximum size."""
+"""Approximate bytes in one batch of disk reads if every value has the maximum size."""
 
 
 class LocalMember:
@@ -58,7 +58,7 @@ class LocalMember:
     def __init__(
         self, config: NodeConfig, start: Start, host: Host, parts: AsyncExitStack, tasks: BackgroundTasks
     ) -> None:
-        """Create the member. Closing `parts` stops everything that it starts."""
+        """Create the member. Closing `parts` stops its node, transport and storage."""
         self.config = config
         """The configuration, which includes the assigned node id after `open`."""
         self._start = start
@@ -178,7 +178,8 @@ class LocalMember:
     async def wait_until_it_may_serve(self) -> None:
         """Wait until any in-place migration has finished, and a sole member has recorded its client addresses.
 
-        Raises `DataDirectoryError` if a configured peer of a sole member belongs to a second cluster.
+        The wait can end early if the node fails or is removed. Raises `DataDirectoryError` if a sole member finds a
+        second cluster at a configured peer address.
         """
         await self._start.swap.wait_for_majority(self.node)
         await ensure_only_cluster(self.config, self._directory, self.node, self._host.dialler)
@@ -189,7 +190,7 @@ class LocalMember:
         await asyncio.wait((stopped, self.node.failed, self.node.removed), return_when=asyncio.FIRST_COMPLETED)
 
     async def prepare_shutdown(self) -> Removal | None:
-        """Leave the cluster or transfer leadership. Return the kind of removal, or None if none is known."""
+        """Try to leave the cluster or transfer leadership. Return the kind of removal, or None if none is known."""
         await leave_or_transfer(self.node, self.cluster, leaves=self.config.enable_auto_leaving)
         return note_removal(self.node, self._directory)
 

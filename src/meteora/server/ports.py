@@ -25,12 +25,10 @@ error rather than the gRPC server's.
 """
 
 MAX_PEER_MESSAGE_BYTES = 64 << 20
-"""Maximum size of a peer batch: several appends, one of which may hold an entry of the maximum size."""
+"""Message size limit of the Raft port in bytes. It must fit a batch with an entry of the maximum size."""
 
 RAFT_BOUNDS = Bounds(max_connections=256, max_requests=4_096, max_held_bytes=4 * MAX_PEER_MESSAGE_BYTES)
-"""Limits of the Raft port, independent of the KV port's. Each peer needs two or three connections, and other programs
-need few.
-"""
+"""Limits of the Raft port, independent of the KV port's. Each peer needs only a few connections."""
 
 METRICS_BOUNDS = Bounds(max_connections=128, max_requests=128, max_held_bytes=16 << 20)
 """Limits of the `--metrics-address` port: a few scrapers and probes, each with one or two connections."""
@@ -45,7 +43,7 @@ class Ports:
     """The bound ports of one node. Each server must be started separately."""
 
     def __init__(self, config: NodeConfig, tls: NodeTls, parts: AsyncExitStack) -> None:
-        """Bind all ports; `parts` frees them. Raises `AddressInUse`."""
+        """Bind all ports. Closing `parts` releases them. Raises `AddressInUse`."""
         self._config = config
         self._tls = tls
         if config.rpc_server == "grpcio":
@@ -92,7 +90,7 @@ class Ports:
 
     @asynccontextmanager
     async def only_probes(self, probes: WebApplication) -> AsyncIterator[None]:
-        """Serve only probes on the client and metrics ports, before the real servers start.
+        """Serve only probes on the fixed client and metrics ports, before the real servers start.
 
         gRPC clients must fail to connect, or they would balance calls to this node while etcd is still serving.
         """

@@ -1,13 +1,14 @@
 """Admission of joining nodes.
 
 - A new node joins as a learner, so that it cannot endanger the quorum, and is promoted once it has caught up. A read
-  replica remains a learner.
+  replica remains a learner. A node that fills a voter's placeholder record is a voter immediately.
 - A node id belongs to the instance (data directory) that joined with it. That instance may repeat the request, because
   the response can be lost. Another instance with that id is rejected, because it lacks the member's votes and log. It
   may request to replace the first one (see `replacement`).
-- While the leader is connected to a member, it rejects join requests for that member that carry a different run id.
+- While the leader is connected to a member, it rejects join requests for that member that carry a different run id. Run
+  id 0 never conflicts.
 - A new node without an id gets the id of the member that an operator added at its address, or else a free one.
-- A new node cannot join at another member's address. It can use an inactive member's name only if an operator added it.
+- A node without a member record cannot join at a member's Raft address, or with an inactive member's name.
 - An instance that is recorded as removed is not readmitted under its old id, even if it never started.
 """
 
@@ -43,10 +44,10 @@ class Admission:
         self._has_proven_peers = has_authenticated_peers
 
     async def join(self, request: peer_pb2.JoinReq, call: CallContext) -> peer_pb2.JoinReply:
-        """Add or readmit the requesting node.
+        """Add or readmit the requesting node, or only validate a replacement if `is_trial` is set.
 
-        Raises `InvalidRequest`, `ChangeRefused` if the id belongs to another node or this directory was removed,
-        `NotApplied`, or `OutcomeUnknown`.
+        Errors include `InvalidRequest`, `NotApplied`, `OutcomeUnknown`, and `ChangeRefused`, for example if the id
+        belongs to another node or this directory was removed.
         """
         has_instance = request.replaces if request.is_trial else request.instance_id
         if not ((request.node_id or request.name) and has_instance and request.address.raft_address):
@@ -74,7 +75,8 @@ class Admission:
     def _previous_instance_removal(self, request: peer_pb2.JoinReq) -> ConfChange | None:
         """Return the change that removes the node's previous instance, or None if there is none.
 
-        Raises if the node could not join after the removal, or if `ensure_replaceable` fails.
+        Raises if the node's release, its address or auth would prevent it from joining, or if `ensure_replaceable`
+        fails.
         """
         former, address = previous_instance(self._node, request), request.address.raft_address
         if not former:

@@ -25,7 +25,7 @@ from meteora.server.membership.records import change_of, ensure_address, ensure_
 from meteora.server.requests.call import CallContext, OwnCall
 
 LEADER_TRANSFER_SECONDS = 2.0
-"""Seconds after which a leadership transfer counts as failed."""
+"""Timeout in seconds for the leadership transfer before a leader stops or is removed."""
 
 _NEEDS_ADDRESS = "to add a node, context must be its serialized meteora.common.NodeAddress"
 
@@ -127,7 +127,7 @@ class Changes:
         return ConfChange((Change(ChangeKind.REMOVE, node_id),))
 
     async def leave(self, timeout_seconds: float) -> bool:
-        """Remove this node. Return False if it is the last voter or not a member. Fails like `change`."""
+        """Remove this node. Return False if it is the last voter or not a member. See `change` for errors."""
         loop = asyncio.get_running_loop()
         deadline = loop.time() + timeout_seconds
         request = self._own_removal()

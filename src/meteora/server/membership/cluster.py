@@ -46,7 +46,8 @@ class Cluster:
     def introduction(self, request: peer_pb2.MeetReq, instance_id: int) -> peer_pb2.MeetReply:
         """Return this node's identity.
 
-        A caller in this cluster also gets the peer addresses, and the term and indexes that it has acknowledged.
+        A caller in this cluster also gets the peer addresses, and this node's record of the term and indexes that the
+        caller has acknowledged.
         """
         reply = peer_pb2.MeetReply(cluster_id=self.cluster_id, instance_id=instance_id, node_id=self._node.node_id)
         reply.run_id = self._node.settings.run_id

@@ -1,17 +1,17 @@
 """Discovery of peers whose addresses have changed. All members may have moved while the cluster was down.
 
-An address that a peer advertises when it opens its stream, or that this search finds, overrides the member record. It
-is therefore enough for one of two nodes to find the other. Once there is a leader, each moved member updates its record
-(`announce` in `joining`).
+An address that a peer advertises when it opens its stream, or that this search finds, can override the member record.
+It is therefore usually enough for one of two nodes to find the other. Once there is a leader, a moved member updates
+its record (`announce` in `joining`). Under `meteora etcd`, an operator normally does that.
 
 - A node searches while any peer is disconnected. It probes the configured addresses (-p, --initial-cluster), the
   recorded ones (members may have exchanged them), previously advertised ones, and those that other members use.
-- Addresses learned from other members are not kept for later rounds. In a cloned cluster they can point to the
-  original, whose members have the same ids.
+- Address lists from other members are not kept for later rounds. In a cloned cluster they can point to the original,
+  whose members have the same ids.
 - A sole member also probes its configured addresses, because it may have bootstrapped a cluster before it was
-  configured to join one. It then logs how to join the other cluster.
-- A restarting node probes once before it starts Raft, because the same member may be running elsewhere, or a peer may
-  know that its directory is a stale copy. Later responses can also reveal a stale copy.
+  configured to join one. If it finds another cluster, it logs how to join it.
+- A restarting node with peers probes once before it starts Raft, because the same member may be running elsewhere, or a
+  peer may know that its directory is a stale copy. Later responses can also reveal a stale copy.
 - An address is accepted only if the response has the cluster id and the member's recorded instance id, if any.
 """
 
@@ -36,7 +36,7 @@ ANSWER_SECONDS: Final = 2.0
 """Timeout of one probe in seconds. The peer responds without contacting other nodes."""
 
 MAX_PROBED_ADDRESSES: Final = 64
-"""Maximum addresses probed at once: more than a cluster has members."""
+"""Maximum addresses that a search probes at once: far more than a typical cluster has members."""
 
 Ask = Callable[[str, peer_pb2.MeetReq], Awaitable[peer_pb2.MeetReply | None]]
 """A function that requests the identity of the node at a Raft address, and returns None on failure."""
@@ -75,7 +75,7 @@ class PeerSearch:
                 pause_seconds = FIRST_PAUSE_SECONDS
 
     async def look(self) -> list[str]:
-        """Probe all known addresses once, and connect to the missing peers that respond.
+        """Probe the known addresses once, and connect to the missing peers that respond.
 
         Return the addresses at which this node's own instance responds. The node fails if a peer shows that it has lost
         acknowledged state.
@@ -84,7 +84,7 @@ class PeerSearch:
         return [place for place, reply in answers.items() if reply.instance_id == self._node.settings.instance_id]
 
     async def _search(self) -> None:
-        """Probe all known addresses, and then any further addresses that the responding members use."""
+        """Probe the known addresses, and then further addresses that the responding members use."""
         places = self._places()
         answers = await self._ask_at(places)
         used = dict.fromkeys(address for reply in answers.values() for address in reply.raft_addresses)

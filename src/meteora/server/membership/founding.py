@@ -1,22 +1,24 @@
 """Bootstrap from `--initial-cluster`: which node creates the cluster, and when.
 
-All nodes have the same address list, and use the same command line for the first start and for restarts. These rules
-prevent split brain:
+The initial nodes must have the same address list, and can use the same command line for restarts. In this procedure,
+these rules prevent split brain:
 
 - Only the first node in the list bootstraps.
 - It waits until every other listed node has reported that it is not in a cluster. An unresponsive node may belong to a
   cluster that the first node forgot when it lost its disk.
-- As soon as a node reports a cluster, the other nodes join it, including the first.
-- Under `meteora etcd`, that member must have the same token and list the new node. Otherwise the address may be a
-  mistake: the node joins only if it was added explicitly, and still does not bootstrap.
+- As soon as a listed node reports a cluster, the other nodes try to join it, including the first.
+- If both run as `meteora etcd`, that member must have the same token and list the new node. Otherwise the address may
+  be a mistake: the node joins only if it was added explicitly, and still does not bootstrap.
 - All lists must be equal, and each address must reach a different instance. Otherwise a first node with a wrong list,
   or with addresses that all point to itself, would bootstrap a second cluster.
 - No node bootstraps while it or a listed node has a removed member's state, because a cluster exists. Its members may
   no longer be those in the list, so the removed node also probes their last known addresses.
-- No node bootstraps while a listed node has etcd data: that cluster is being migrated by restoring one member.
-- No node bootstraps while a listed node has data that a runbook set aside: a restore or recovery is unfinished.
-- A node also probes its own address, or two nodes that both consider themselves first would each bootstrap. A missing
-  response from that address is ignored, because not every network routes back to the sender.
+- No node bootstraps while another listed node reports etcd data: that cluster is being migrated by restoring one
+  member.
+- No node bootstraps while another listed node reports data that a runbook set aside: a restore or recovery is
+  unfinished.
+- A listed node also probes its own address, or two nodes that both consider themselves first would each bootstrap. A
+  missing response from that address is ignored, because not every network routes back to the sender.
 """
 
 import asyncio
@@ -206,7 +208,10 @@ def _bootstrap_blocker(
 async def _ask(
     dialler: Dialler, address: str, request: peer_pb2.MeetReq, log_failure: Callable[[str], object]
 ) -> peer_pb2.MeetReply | None:
-    """Return the `Meet` response from `address`. On failure, report the cause and return None."""
+    """Return the `Meet` response from `address`, or report the cause of the failure and return None.
+
+    A server that lacks the `Meet` RPC counts as a cluster member.
+    """
     try:
         async with dialler.open_channel(address) as channel:
             return await PeerServiceStub(channel).Meet(request, timeout=ANSWER_SECONDS)

@@ -1,4 +1,4 @@
-"""The requesting side of joins and address updates. Retries are unlimited, because peers may start later."""
+"""The requesting side of joins and address updates. Transient failures are retried, as peers may start later."""
 
 import asyncio
 import itertools
@@ -164,7 +164,7 @@ def statement(config: NodeConfig, node: Node, request: peer_pb2.JoinReq) -> peer
 async def keep_address_recorded(
     node: Node, own: Callable[[], Member], update_record: Callable[[], Awaitable[object]]
 ) -> None:
-    """Run the update callback whenever this node's recorded addresses or name differ from `own`, until cancelled.
+    """Poll this node's member record until cancelled, and call `update_record` if it needs an update from `own`.
 
     An old address can be recorded at any time: when this node applies entries from before its start, or when a delayed
     request from its previous run reaches the leader.
@@ -184,7 +184,8 @@ async def keep_address_recorded(
 async def wait_for_own_record(node: Node, own: Member) -> None:
     """Wait until a sole member's record has its current client addresses, which clients use for discovery.
 
-    In a copied data directory, the record initially points to the original node.
+    In a copied data directory, the record initially points to the original node. The wait also ends if the node fails
+    or the record belongs to another instance.
     """
     while node.members.by_id.keys() == {node.node_id} and not node.failed.done():
         known, stated = node.members.by_id[node.node_id], own.at_level(node.feature_level.current)

@@ -18,7 +18,7 @@ from meteora.server.membership.forwarding import POLL_SECONDS
 from meteora.server.requests.call import CallContext
 
 PEER_RESPONSE_SECONDS = 1.0
-"""Seconds that the leader waits for a peer's response: a heartbeat or two, with a margin for a busy machine."""
+"""Seconds allowed for a peer's response to the leader. `decide_change` adds one heartbeat interval."""
 
 _log = get_logger("cluster")
 

@@ -1,15 +1,16 @@
 """The leader's rules for replacing the previous instance of a node that lost its data (`--auto-replace`).
 
-The leader removes the previous instance, and then admits the node as a new member. It removes a member only if:
+The leader removes the previous instance, and then admits the node as a new member. It replaces a member only if:
 
 - the member is the previous instance: the one recorded in the corrupt directory or, without such a record, the member
   at the node's Raft address. A mistyped id therefore removes no member;
-- the node's current directory has never been a member, so a replaced instance never removes its successor;
-- the member has been inactive for `SILENT_TIMEOUTS` election timeouts;
+- the node's current directory is not recorded as a current or removed member, so that a replaced instance does not
+  remove its successor;
+- the member has been inactive for about `SILENT_TIMEOUTS` election timeouts;
 - the other active voters form a quorum, so at least one of them has each acknowledged write.
 
 The node inherits the role of its previous instance. No member record holds that role between the removal and the
-admission, so the node learns it from a dry run, persists it, and sends it in each later request.
+admission, so the node learns it from a dry run, persists it, and sends it when it joins.
 """
 
 from typing import Final

@@ -22,7 +22,7 @@ _log = get_logger("server")
 
 
 async def leave_or_transfer(node: Node, cluster: Cluster, *, leaves: bool) -> None:
-    """Leave the cluster if `leaves` is set. Otherwise transfer leadership, to avoid an election timeout.
+    """Try to leave the cluster if `leaves` is set, or else to transfer leadership, to avoid an election timeout.
 
     Do nothing if the node has failed or was removed.
     """
@@ -35,7 +35,7 @@ async def leave_or_transfer(node: Node, cluster: Cluster, *, leaves: bool) -> No
 
 
 async def transfer(node: Node) -> None:
-    """Transfer leadership if this node is the leader and there is another voter."""
+    """Try to transfer leadership if this node is the leader and there is another voter."""
     if node.leads and not _is_last(node):
         _log.info("transferring leadership", gives_up_after_seconds=LEADER_TRANSFER_SECONDS)
         if not await node.leadership.hand_over(LEADER_TRANSFER_SECONDS):

@@ -4,6 +4,6 @@ import resource
 
 
 def disable_core_dumps() -> None:
-    """Disable core dumps for this process. `prlimit --core` can enable them again."""
+    """Set this process's soft core dump limit to 0. `prlimit --core` can raise it again."""
     _, hard = resource.getrlimit(resource.RLIMIT_CORE)
     resource.setrlimit(resource.RLIMIT_CORE, (0, hard))

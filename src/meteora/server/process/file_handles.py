@@ -8,7 +8,7 @@ import resource
 from typing import Final
 
 RESERVED_DESCRIPTORS: Final = 1_024
-"""File descriptors reserved for SST files (a few hundred at the default quota), peers and the log."""
+"""File descriptors reserved for SST files, peers and the log. Under a low limit, half of it is reserved instead."""
 
 _UNLIMITED_DESCRIPTORS: Final = 1 << 20
 """The limit to use if the system has none."""
@@ -27,7 +27,7 @@ def raise_limit() -> int:
 
 
 def limit() -> int:
-    """Return the soft file descriptor limit."""
+    """Return the soft file descriptor limit, or `_UNLIMITED_DESCRIPTORS` if there is none."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return _UNLIMITED_DESCRIPTORS if soft == resource.RLIM_INFINITY else soft
 

@@ -39,10 +39,10 @@ _log = get_logger("config")
 
 
 def run(config: NodeConfig, warnings: Sequence[str] = (), on_started: Callable[[], None] = lambda: None) -> None:
-    """Run a node until it receives SIGINT or SIGTERM, or is removed from its cluster.
+    """Run a node until it receives SIGINT or SIGTERM, or is removed from its cluster while running.
 
-    `warnings` are configuration warnings to log. `on_started` is passed to `Server`. Raises a `MeteoraError` if the
-    node can't start or fails.
+    `warnings` are configuration warnings to log. `on_started` is passed to `Server`. Raises an error, normally a
+    `MeteoraError`, if the node can't start or fails.
     """
     unblock_stderr()
     configure(config.log_level, config.log_format, config.node_id or None, has_etcd_fields=config.has_etcd_flags)

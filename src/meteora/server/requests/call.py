@@ -3,11 +3,11 @@
 from typing import Protocol
 
 FORWARDED_KEY = "meteora-forwarded"
-"""Metadata key that marks a request forwarded by another node, so that it is not forwarded again."""
+"""Metadata key that marks a request forwarded by another node, to prevent forwarding loops."""
 
 
 class CallContext(Protocol):
-    """The context of a request that changes users or members."""
+    """A request's deadline, forwarding status and permission check."""
 
     @property
     def deadline(self) -> float:
@@ -22,7 +22,7 @@ class CallContext(Protocol):
 
 
 class OwnCall:
-    """A request by the node itself, such as to leave its cluster: it needs no permission."""
+    """A request by the node itself, such as to leave its cluster. It skips the local permission check."""
 
     def __init__(self, deadline: float, *, was_forwarded: bool = False) -> None:
         """`deadline` is in loop time."""
@@ -30,4 +30,4 @@ class OwnCall:
         self.was_forwarded = was_forwarded
 
     def ensure_allowed(self) -> None:
-        """Do nothing: the node's own requests are always allowed."""
+        """Do nothing: a node does not check permissions for its own requests."""

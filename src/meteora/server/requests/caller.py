@@ -23,7 +23,7 @@ class Ranges:
                 self._ends.append(end)
 
     def hold(self, key: bytes, range_end: bytes = b"") -> bool:
-        """Return whether the set contains all keys from `key` up to `range_end`, or just `key` if that is empty."""
+        """Return whether the set contains the range from `key` to `range_end`, or `key` if `range_end` is empty."""
         position = bisect_right(self._starts, key) - 1
         if position < 0:
             return False

@@ -1,4 +1,4 @@
-"""Applies the request policy to bidirectional streams whose handlers need no asyncio task."""
+"""The request policy for bidirectional streams whose handlers need no asyncio task."""
 
 from collections.abc import Callable
 
@@ -44,7 +44,7 @@ class Conversation(Duplex):
         )
 
     def close(self, error: BaseException | None) -> None:
-        """Release the call's resources, finish its request record, and raise the gRPC status for `error`, if any."""
+        """Release the call's resources, finish its request record, and raise the gRPC status if `error` has one."""
         if self.slots is not None:
             self.slots.close()
         if self._token is not None:

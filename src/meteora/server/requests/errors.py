@@ -1,7 +1,7 @@
-"""Maps request errors to gRPC statuses.
+"""Conversion between request errors and gRPC statuses.
 
-To retry safely, a client must know whether a write may have been applied. So the trailing metadata `meteora-outcome` is
-`not-applied` or `unknown`. An operation in a batch reports the same in its `Failure`.
+To retry safely, a client must know whether a write may have been applied. So for a `RequestError`, the trailing
+metadata `meteora-outcome` is `not-applied` or `unknown`. An operation in a batch reports the same in its `Failure`.
 """
 
 from collections.abc import Mapping

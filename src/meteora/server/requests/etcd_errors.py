@@ -36,7 +36,7 @@ _Code = grpc.StatusCode
 
 
 class Reason(Enum):
-    """The status code and message of an etcd error."""
+    """The status code and message of an error in the etcd API. A few are specific to Meteora."""
 
     KEY_NOT_PROVIDED = (_Code.INVALID_ARGUMENT, "key is not provided")
     KEY_NOT_FOUND = (_Code.INVALID_ARGUMENT, "key not found")
@@ -106,7 +106,7 @@ class Reason(Enum):
 
 
 class EtcdError(RequestError):
-    """A request error with etcd's status code and message. Its outcome is `not-applied`."""
+    """A request error with the status code and message of a `Reason`. It is reported as `not-applied`."""
 
     def __init__(self, reason: Reason) -> None:
         super().__init__(reason.text)
@@ -122,7 +122,7 @@ REASONS: Final = {
     Refusal.LEASE_EXISTS: Reason.LEASE_EXISTS,
     Refusal.TOO_COSTLY: Reason.TOO_COSTLY,
 }
-"""etcd's errors for the state machine's rejections of KV and lease requests."""
+"""The `Reason` for the state machine's rejections of KV and lease requests."""
 
 REASONS_OF_PUT: Final = {**REASONS, Refusal.NO_KEY_NOR_LEASE: Reason.LEASE_NOT_FOUND}
 """`REASONS` for a put outside a transaction, where etcd checks the lease first."""
@@ -155,8 +155,8 @@ An error without any of these phrases keeps its text.
 def raise_status(error: BaseException, metadata: Mapping[bytes, bytes]) -> None:
     """Raise `CallFailed` with etcd's status for a handler's error. Return if the error has no status.
 
-    A call with a request id comes from Meteora's client. Except for an `EtcdError`, it gets the detailed messages of
-    Meteora's API.
+    A call with a request id is assumed to come from Meteora's client. Except for an `EtcdError`, it gets the detailed
+    messages of Meteora's API.
     """
     if isinstance(error, EtcdError) or (isinstance(error, RequestError) and REQUEST_ID_KEY.encode() not in metadata):
         raise aborted(*status_of(metadata, error), ((errors.OUTCOME_KEY, errors.outcome_of(error)),))

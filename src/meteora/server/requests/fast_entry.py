@@ -1,4 +1,4 @@
-"""Applies the request policy to unary calls whose handlers need no asyncio task."""
+"""The request policy for unary calls whose handlers need no asyncio task."""
 
 import asyncio
 from collections.abc import Awaitable, Callable

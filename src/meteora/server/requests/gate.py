@@ -1,14 +1,14 @@
-"""Authenticates and authorizes callers against the users and roles that this node has applied.
+"""Authentication and authorization of callers against the users and roles that this node has applied.
 
 Rules:
 
-- While authentication is disabled, every caller is anonymous and may do everything, and no token is looked up.
-- A token is looked up by its digest, so timing reveals nothing about existing tokens. The result is cached under
-  Python's keyed hash of the token until the auth revision changes.
-- Another member may know a token or a renewal that this node has not applied. So before the node rejects such a token,
-  it catches up with all writes that were acknowledged before the call.
-- With `--cert-users`, a caller without a token is the user that its certificate names. An invalid token never falls
-  back to the certificate.
+- While authentication is disabled, every caller is anonymous and has full access, and no token is looked up.
+- A token is looked up by its digest, so that timing does not help to guess tokens. Known tokens are cached under
+  Python's keyed hash. A change of the auth revision invalidates the cache.
+- Another member may know a token or a renewal that this node has not applied. So before `admit` rejects such a token,
+  the node catches up with all writes that were acknowledged before the call.
+- With `--cert-users`, a client without a token can authenticate as the user that its certificate names. An invalid
+  token never falls back to the certificate.
 - Members authenticate with a proof derived from a secret in the replicated state. Only the Raft port accepts the proof:
   a former member also knows the secret, but may no longer be able to reach that port.
 """
@@ -34,13 +34,13 @@ TOKEN_KEY: Final = "token"
 """Metadata key under which etcd clients send their token."""
 
 LOG_REPEAT_SECONDS: Final = 60.0
-"""Minimum seconds between log lines about the same rejection."""
+"""Seconds after which a repeated rejection is logged again."""
 
 MAX_REMEMBERED: Final = 10_000
-"""Maximum number of cached tokens. The cache is cleared when it grows beyond this."""
+"""Number of cached tokens above which the cache is cleared."""
 
 MIN_USE_PAUSE_SECONDS: Final = 0.25
-"""Minimum seconds between refreshes of an open stream's token, whatever TTL the token claims."""
+"""Minimum seconds between periodic refreshes of an open stream's token, whatever TTL the token claims."""
 
 _log = get_logger("users")
 
@@ -70,7 +70,7 @@ class _CachedToken(NamedTuple):
     caller: Caller
     digest: bytes
     ttl_ms: int
-    """Milliseconds that the token stays valid after each use; 0 if its expiry is fixed."""
+    """Milliseconds of validity that each use ensures; 0 if the token's expiry is fixed."""
 
 
 class Gate:
@@ -86,7 +86,7 @@ class Gate:
         """Cached callers by user name."""
         self._known_at_revision = 0
         self.unauthenticated = 0
-        """Number of `Unauthenticated` errors returned for a missing or invalid token."""
+        """Number of `Unauthenticated` errors that this gate has created."""
         self.denied = 0
         """Number of `PermissionDenied` errors that this gate has created."""
         self._refusals = OnceLog(_log, again_after_seconds=LOG_REPEAT_SECONDS)
@@ -237,7 +237,7 @@ class TokenUse:
         self._timer = asyncio.get_running_loop().call_later(self._pause_seconds, self._use)
 
     def close(self) -> None:
-        """Refresh the token one last time and stop the timer."""
+        """If the token is renewable, stop the timer and refresh the token one last time."""
         if self._timer is not None:
             self._timer.cancel()
             self._gate.identify(self._credential)

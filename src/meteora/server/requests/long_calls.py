@@ -1,7 +1,7 @@
-"""Limits long-lived calls to a share of the request slots.
+"""Limits on the share of request slots that long-lived calls may hold.
 
-As the slots fill up, watches are rejected first, then locks, then keepalives, so short calls keep some slots. A client
-with few long-lived calls may exceed a shared limit by up to `RESERVE` of the slots.
+As such calls accumulate, watches are rejected first, then locks, then keepalives, to leave slots for short calls. A
+client with few long-lived calls may exceed a shared limit by up to `RESERVE` of the slots.
 """
 
 from math import ceil

@@ -28,19 +28,19 @@ class Trait(Flag):
     KV_PORT = auto()
     RAFT_PORT = auto()
     MAJORITY = auto()
-    """The service needs a quorum, so its gRPC health status depends on the node having a leader."""
+    """The service's gRPC health status depends on the node having a leader."""
     RESERVED = auto()
-    """The service has reserved slots on the KV port, so it responds under overload."""
+    """The service has reserved slots on the KV port, so it can respond when the other slots are full."""
     ETCD = auto()
     """Errors and metadata follow etcd: `token` holds the caller's token, and `hasleader` requires a leader."""
     USERS = auto()
-    """The node catches up before it treats auth as disabled: the cluster may have just enabled it."""
+    """Before a login or root check, the node catches up even if auth seems disabled: it may have just been enabled."""
     WHILE_CLOSED = auto()
-    """A new member serves the method before it has caught up. The method shows clients no keys, members or users."""
+    """A new member admits calls to the method before it has caught up."""
     WITHOUT_LEADER = auto()
     """The policy requires only a login for this root-only method. The handler tries to catch up and checks the role."""
     ACCEPTS_MEMBERS = auto()
-    """The policy admits a member's valid proof without catching up, so the call waits for no unapplied write."""
+    """The policy admits a member's valid proof without the catch-up that a root check normally requires."""
     CONTEXT = auto()
     """The handler takes a `ServerCall` instead of a `Request`, because it belongs to a library or the transport."""
     FAST = auto()
@@ -52,7 +52,7 @@ class Trait(Flag):
     COUNTED = auto()
     """The status page counts and times the method's calls as client requests."""
     LASTS = auto()
-    """The call is a stream or waits for other clients, so a long duration does not count as slow."""
+    """The call may run for a long time, like a stream or a lock wait, so it is not logged as slow."""
     WATCHING = auto()
     LOCKING = auto()
     RENEWING = auto()

@@ -1,4 +1,4 @@
-"""The policy for all requests of one node: callers, limits, deadlines, and the node that serves a request."""
+"""The request policy of one node: callers, limits, deadlines, and the node that serves a request."""
 
 import asyncio
 from typing import Final
@@ -10,9 +10,10 @@ from meteora.server.requests.gate import Gate
 from meteora.server.requests.limits import Limits
 
 ANSWER_MARGIN_SECONDS: Final = 0.25
-"""Seconds by which the node's deadline precedes the client's, so the client gets a response before it times out.
+"""Seconds by which the node's deadline should precede the client's, so a response can arrive before the timeout.
 
-This allows for the node's periodic timeout check and the return trip. The margin is at most half of a short timeout.
+This allows for the node's periodic timeout check and the return trip. For a short timeout, the margin shrinks to half
+of it.
 """
 
 
@@ -34,7 +35,7 @@ class Policy:
         cluster_id: int = 0,
         has_cert_users: bool = False,
     ) -> None:
-        """`forwards`: whether a follower forwards requests to the leader; False with `--no-forward`."""
+        """`forwards`: whether followers serve Meteora's KV API rather than redirect; False with `--no-forward`."""
         self.node = node
         self.cluster = b"%016x" % cluster_id
         """The cluster id in the format of the request metadata."""

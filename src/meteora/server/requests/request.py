@@ -2,10 +2,12 @@
 
 Rules:
 
-- Permissions must hold in the state that serves the request, so a handler calls `recheck` after it has waited.
-- A new member authorizes no caller until it has caught up: its state may predate the enabling of authentication.
-- A write is authorized against all auth changes acknowledged before it began (`meteora.node.requests.rights`). So is a
-  linearizable read that the local state would deny.
+- Permissions must hold in the state that serves the request, so a handler must check them again after it has waited;
+  see `recheck`.
+- Except for `Trait.WHILE_CLOSED` methods, a new member admits no request until it has caught up: its state may predate
+  the enabling of authentication.
+- A write is authorized against all permission changes acknowledged before it began (`meteora.node.requests.rights`). So
+  is a linearizable read that the local permissions would deny.
 """
 
 import asyncio
@@ -39,7 +41,7 @@ CLUSTER_KEY: Final = b"meteora-cluster"
 """Metadata with the id of the only cluster that may serve the request, in 16 hexadecimal digits."""
 
 PART_TIMEOUT_SECONDS: Final = 120.0
-"""Seconds that a client may take to read one message of a streamed scan, which keeps RocksDB from freeing old data.
+"""Seconds that `part_timeout` gives a client to read one message. A stalled scan keeps RocksDB from freeing old data.
 
 The archiver reads nothing during an upload to S3, which can take this long.
 """
@@ -65,11 +67,11 @@ class Request(Record):
             why = f"belongs to another cluster, {policy.cluster.decode()}"
             raise aborted(grpc.StatusCode.UNAVAILABLE, why, OTHER_CLUSTER_METADATA)
         self.deadline = deadline_after(timeout_seconds, policy.timeout_seconds, self.began_at)
-        """The loop time at which the request times out."""
+        """The request's deadline in loop time. Long-lived calls use `next_deadline` for later steps."""
         self.client: Client = remote.peer
         """The client that this request belongs to for fair scheduling."""
         self.is_identified = False
-        """Whether the handler has tried to identify the caller."""
+        """Whether `identify` or the admission of a read or write has started."""
         self.wants_leader = is_from_etcd and b"hasleader" in metadata and metadata[b"hasleader"] == b"true"
         """Whether the caller requires the node to have a leader (etcd's `hasleader` metadata)."""
         name = _TOKEN if is_from_etcd and _TOKEN in metadata else _AUTHORIZATION
@@ -85,7 +87,7 @@ class Request(Record):
         self._caller: Caller | None = None
         self._call: ServerCall | None = None
         self.may_outlast_token = False
-        """Whether the token may expire during the call. If so, `caller` validates it again each time."""
+        """Whether `caller` validates the token each time, because it may expire during the call."""
         self._deferred_error: NotApplied | Overloaded | None = None
         """The error from waiting for a leader or catching up, which `reads_here` and `writes_here` report."""
         self._is_here = True
@@ -105,7 +107,7 @@ class Request(Record):
 
     @property
     def call(self) -> ServerCall:
-        """The host's call. A handler on the fast path has none."""
+        """The RPC host's call. Available only after `attach`."""
         assert self._call is not None
         return self._call
 
@@ -120,9 +122,9 @@ class Request(Record):
         return b"meteora-reserve" in self.metadata and self.metadata[b"meteora-reserve"] == b"true"
 
     def reachable(self, address: str) -> str:
-        """Return the address at which the caller can reach a member that advertises `address`.
+        """Return a member's advertised `address`, with a wildcard host replaced by this node's host.
 
-        A member that advertises a wildcard address must be on this node's host, or this node could not reach it.
+        A member that advertises a wildcard address is assumed to run on the same host as this node.
         """
         host, _, port = address.rpartition(":")
         if not is_wildcard(host.strip("[]")):
@@ -234,7 +236,7 @@ class Request(Record):
         return self._policy.deadline(None)
 
     def using_token(self) -> TokenUse:
-        """Keep the caller's token alive until the result is closed. Only tokens from etcd's API are renewable."""
+        """Keep the caller's token alive, if it is renewable, until the result is closed."""
         return TokenUse(self._policy.gate, self._credential)
 
     def permissions(self) -> StreamPermissions:
@@ -244,7 +246,10 @@ class Request(Record):
     # Admission
 
     async def admit(self) -> None:
-        """Check the login or root role that the method requires. Raises the errors of `Gate.admit`."""
+        """Wait until the node admits the call, and check the login or root role; see `Needs` and `Trait`.
+
+        Errors include those of `Gate.admit`.
+        """
         self.awaits_admission = True
         await self._admit()
         self.awaits_admission = False
@@ -295,7 +300,8 @@ class Request(Record):
     ) -> bool:
         """Identify the caller, and wait until this node can authorize a write. See `writes_here` for the result.
 
-        - `at_once`: the handler queues the write before its next `await`. This saves the leader a heartbeat round.
+        - `at_once`: the handler promises to queue the write before its next `await`. This can save the leader a
+          heartbeat round.
         - `needs`: the permissions that the handler will check, if they differ from those of `subject`.
         """
         if self._must_wait(True):
@@ -308,7 +314,10 @@ class Request(Record):
         return self.writes_here(is_retry)
 
     async def admit_writes(self, needs: Iterable[Need]) -> None:
-        """Admit a batch's writes, after `wait`. Queue them immediately. Errors are deferred to `writes_here`."""
+        """Admit a batch's writes, after `wait`. Errors are deferred to `writes_here`.
+
+        The handler must queue the writes before its next `await`.
+        """
         if not self._policy.node.rights.are_known_as_leader() or self._lacks(needs):
             await self._confirm_permissions()
 
@@ -394,7 +403,7 @@ class Request(Record):
         self.awaits_admission = False
 
     async def wait_for_wanted_leader(self) -> None:
-        """Wait for a leader if the caller requires one. Raises `NotApplied` if none is elected in time.
+        """Wait for a leader if the caller requires one. Raises `NotApplied` if none is known in time.
 
         Failing immediately would reject the watches that Kubernetes reopens right after the leader is killed.
         """

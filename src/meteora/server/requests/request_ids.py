@@ -14,7 +14,7 @@ REQUEST_ID_KEY: Final = "meteora-request-id"
 _END: Final = 1 << 64
 
 _MAX_BYTES: Final = 64
-"""Length of the longest id: three numbers of 64 bits, the flag and the hyphens."""
+"""Maximum length of an id in bytes: enough for three 64-bit numbers, the flag and the hyphens."""
 
 
 def parse_request_id(text: bytes) -> RequestId:

@@ -1,10 +1,10 @@
-"""The server that services are registered with. It wraps their handlers in the request policy.
+"""The server that services are registered with. It applies the request policy according to the method table.
 
 Rules:
 
 - A method without a row in `methods` can't be registered.
-- A handler takes the message and a `Request`, unless its traits specify otherwise. The policy converts its exceptions
-  to statuses.
+- A handler takes the message and a `Request`, unless its traits specify otherwise. The policy converts known errors to
+  statuses.
 - The handler of a `Needs.KEYS` method must identify the caller, or its response is not sent.
 """
 
@@ -50,7 +50,7 @@ class PolicyServer:
         """Do nothing: generated code also passes these handlers, by name, to `add_registered_method_handlers`."""
 
     def add_registered_method_handlers(self, service_name: str, method_handlers: Mapping[str, Any]) -> None:
-        """Wrap these handlers in the policy and register them."""
+        """Register these handlers, wrapped in the policy where their methods need it."""
         rpcs = {name: rpc_of(service_name, name) for name in method_handlers}
         fast = {
             name: FastEntry(self._policy, rpcs[name], handler.unary_unary).serve
@@ -74,7 +74,7 @@ class PolicyServer:
         self._server.add_duplex_methods(service_name, duplex)
 
     async def _ensure_login(self, path: str, call: ServerCall) -> None:
-        """Reject a call that lacks a needed login, before the host converts its message."""
+        """Check a required login before the host converts the message. Skip the check if catching up fails."""
         rpc = METHODS[path]
         if rpc.needs is Needs.NOTHING or not self._policy.users.is_enabled:
             return

@@ -1,8 +1,8 @@
-"""The permissions of a long-lived call, rechecked after each change to users or roles.
+"""The permissions of a long-lived call, which follow changes to users and roles.
 
 The caller's token may expire while the stream is open, so once the token is accepted, the stream is tied to its user.
-The stream loses access when that user is deleted or its password changes. A certificate user stays logged in for as
-long as the user exists.
+While auth is enabled, the stream loses access when that user is deleted or its password changes. A certificate user
+stays logged in for as long as the user exists.
 """
 
 from meteora.errors import RequestError
@@ -34,7 +34,7 @@ class StreamPermissions:
         return caller
 
     def has_changed(self) -> bool:
-        """Return whether users or roles have changed since the last call."""
+        """Return whether the auth revision has changed since the last call, or since this object was created."""
         before, self._checked_at_revision = self._checked_at_revision, self._gate.users.revision
         return before != self._checked_at_revision
 
@@ -46,7 +46,7 @@ class StreamPermissions:
         return self._caller is not NOBODY
 
     def caller(self) -> Caller:
-        """Return the caller: the same object until users or roles change. Raises unless `is_logged_in`."""
+        """Return the caller: the same object until the auth revision changes. Raises unless `is_logged_in`."""
         if not self.is_logged_in():
             raise self.refusal("is not logged in")
         return self._caller

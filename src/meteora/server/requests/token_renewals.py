@@ -1,11 +1,11 @@
-"""Keeps the tokens of etcd's API alive while they are used, because many etcd clients log in only once.
+"""Renewal of the etcd API's tokens while they are in use, because many etcd clients log in only once.
 
 Such a token is `SECRET.TTL`, with the TTL in milliseconds. The stored digest covers both, so a caller can't change the
-TTL. A node renews a token by writing a later expiry to the replicated state, as a login does.
+TTL. A node renews a token by writing a later expiry to the replicated state.
 
 Rules:
 
-- Each use extends a token's life to at least its TTL. No request waits for a renewal.
+- Each use keeps a valid token alive on this node for at least its TTL. The renewal is written in the background.
 - A renewal is conditional on an auth revision at which the token existed. So it never revives a token that was revoked
   by a user deletion or a password change.
 """
@@ -31,7 +31,7 @@ PAUSE_SECONDS: Final = 0.1
 """Seconds between a failed write and the next one."""
 
 _MAX_TTL_DIGITS: Final = 12
-"""Maximum digits of a TTL in milliseconds: about thirty years. A longer-lived token needs no renewal."""
+"""Maximum digits of a renewable TTL in milliseconds: about thirty years. A longer-lived token is not renewed."""
 
 
 def renewable(secret: str, ttl_seconds: float) -> str:
@@ -46,18 +46,18 @@ def ttl_ms_of(token: str) -> int:
 
 
 class TokenRenewals:
-    """One node's pending token renewals. At most one write is in flight."""
+    """One node's pending token renewals, written one batch at a time."""
 
     def __init__(self, node: Node, clock: Callable[[], float]) -> None:
         """`clock`: seconds since the epoch."""
         self._node = node
         self._clock = clock
         self._due: dict[bytes, int] = {}
-        """Pending expiries by digest. They apply on this node immediately, so a token survives a leaderless period."""
+        """Pending expiries by digest. They apply on this node immediately, even without a leader."""
         self._is_writing = False
 
     def use(self, digest: bytes, ttl_ms: int) -> bool:
-        """Return whether a token is valid, and renew it if it has less than `ttl_ms` left."""
+        """Return whether a token is valid. If so, renew it unless it has more than `ttl_ms` left."""
         token = self._node.users.tokens.get(digest)
         if token is None:
             return False

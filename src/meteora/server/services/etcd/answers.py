@@ -1,8 +1,8 @@
-"""Builds etcd's responses to ranges, writes and transactions from one view of the state.
+"""etcd's responses to ranges, writes and transactions, built from a view of the state.
 
-A response is built after its transaction is applied, so a read without an explicit revision uses the transaction's
-revision. Keys that a later operation of the transaction changed are read at the previous revision. This works because a
-key changes at most once per revision.
+A write's response is built after its transaction is applied, so a read without an explicit revision uses the
+transaction's revision. Keys that a later operation of the transaction changed are read at the previous revision. This
+works because a key changes at most once per revision.
 
 If a write's response needs history that has since been compacted, building it raises `OutcomeUnknown`.
 """
@@ -36,7 +36,10 @@ PART_PAIRS: Final = 1_000
 """Maximum number of previous key-value pairs in one chunk of a response."""
 
 MAX_READ_SECONDS: Final = 3.0
-"""CPU seconds after which a transaction may not start another range read. A key limit would miss deleted keys."""
+"""CPU seconds after which one pass over a transaction may not start another range read.
+
+A key limit would miss deleted keys.
+"""
 
 # The tags of fields in the responses to writes and transactions. `_SUCCEEDED` includes its value.
 _HEADER: Final = b"\x0a"
@@ -62,7 +65,7 @@ _Changed = tuple[bytes, bytes, int]
 
 
 class Report:
-    """An applied transaction and its effect, from which the response is built."""
+    """An evaluated transaction and its effect, from which the response is built."""
 
     def __init__(
         self,
@@ -78,7 +81,7 @@ class Report:
         self.buffered_bytes = buffered_bytes
 
     def answer(self, view: QueryView, revisions: Revisions) -> Answer:
-        """Return a `TxnResponse`."""
+        """Return the encoded fields of a `TxnResponse`, without its header."""
         budget = Budget(self.buffered_bytes, is_whole=True)
         return _ResponseBuilder(self, view, revisions, budget).transaction(self.transaction)
 
@@ -99,7 +102,10 @@ def effect_of(result: WriteResult | None, reasons: Mapping[Refusal, Reason] = RE
 
 
 def ensure_effect_of(transaction: Transaction, effect: Effect) -> None:
-    """Raise `OutcomeUnknown` unless a stored effect fits the transaction. The state matches them only by CRC."""
+    """Raise `OutcomeUnknown` if a stored effect has too few branches or the wrong number of operations.
+
+    The state matches an effect to a transaction only by CRC.
+    """
     branches = list(reversed(effect.branches))
 
     def succeeds(_: Transaction) -> bool:
@@ -144,7 +150,7 @@ def read_chunk(query: Query, sent: int, view: QueryView, revisions: Revisions) -
 
 
 def read_transaction(transaction: Transaction, buffered_bytes: int, view: QueryView, revisions: Revisions) -> Answer:
-    """Return the response to a transaction that only reads. Raises `EtcdError`."""
+    """Return the response to a transaction that only reads. Raises `EtcdError` or `TooCostly`."""
     effect = evaluate_read_only(transaction, view, revisions.latest, revisions.compacted, _ReadTime().begin_range)
     if isinstance(effect, Refusal):
         raise EtcdError(REASONS[effect])
@@ -152,7 +158,7 @@ def read_transaction(transaction: Transaction, buffered_bytes: int, view: QueryV
 
 
 class _ReadTime:
-    """The CPU time budget for a transaction's range reads, measured from the first one."""
+    """The CPU time budget for the range reads of one pass over a transaction, measured from the first read."""
 
     def __init__(self) -> None:
         self._until = 0.0

@@ -32,7 +32,7 @@ _REASONS: Final = {
     Obstacle.ROLE_IS_NOT_GRANTED: Reason.ROLE_NOT_GRANTED,
     Obstacle.NO_PERMISSION: Reason.PERMISSION_NOT_GRANTED,
 }
-"""etcd's error for each `Obstacle`. The default is `INVALID_AUTH_CHANGE`."""
+"""etcd's errors by `Obstacle`. `_as_etcd_errors` reports other obstacles as `INVALID_AUTH_CHANGE`."""
 
 _ACCESS: Final = {
     auth_pb2.Permission.READ: Access.READ,
@@ -190,7 +190,7 @@ class AuthService:
         message: rpc_pb2.AuthRoleListRequest,  # noqa: ARG002  it is empty
         request: Request,  # noqa: ARG002  the caller is already authorized
     ) -> rpc_pb2.AuthRoleListResponse:
-        """List all roles."""
+        """List the roles. The root role is included only if it was added explicitly."""
         return self._answer(rpc_pb2.AuthRoleListResponse(roles=sorted(self._users.roles)))
 
     async def RoleDelete(  # noqa: N802

@@ -117,7 +117,7 @@ class Claims:
     async def claim(self, name: Name, lease: int, value: bytes, request: Request) -> tuple[Claim, int]:
         """Put a lock or election key, and wait until it is the oldest. Return it and the current revision.
 
-        If the call fails or is cancelled after it submits the put, `_withdraw` cleans up.
+        If the call fails or is cancelled after it submits the put, `_withdraw` runs in the background.
         """
         needs_lease, lease = not lease, lease or secrets.randbelow(2**63 - 1) + 1
         key = name.start + b"%x" % lease
@@ -189,7 +189,7 @@ class Claims:
         task.add_done_callback(self._withdrawals.discard)
 
     async def _withdraw(self, name: Name, key: bytes, written: Written, request: Request) -> None:
-        """Delete a failed call's key, unless another call may rely on it. Lease expiry is the fallback."""
+        """Try to delete a failed call's key, under the rules in the module docstring. Lease expiry is the fallback."""
         with suppress(RequestError):
             put_in, is_creator = 0, False
             with suppress(OutcomeUnknown):
