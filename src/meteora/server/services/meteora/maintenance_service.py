@@ -98,4 +98,6 @@ async def _send(request: Request, part: Any) -> None:
         async with asyncio.timeout(PART_TIMEOUT_SECONDS):
             await request.call.write(part)
     except TimeoutError:
-        raise NotApplied(f"the client read nothing for {PART_TIMEOUT_SECONDS:g} s: stream aborted") from None
+        raise NotApplied(
+            f"the client did not read the next message within {PART_TIMEOUT_SECONDS:g} s: stream aborted"
+        ) from None
