@@ -1,8 +1,8 @@
 """A minimal protobuf decoder for requests.
 
 With protobuf's message classes, a get costs a fifth more CPU, and a transaction a third more. Protobuf also parses only
-49 of a transaction's 128 nesting levels. This decoder expects the canonical form: known fields, no duplicates, minimal
-varints. If it rejects a message, protobuf re-encodes the message in that form.
+49 of a transaction's 128 nesting levels. This decoder expects the canonical form: known fields, no duplicate singular
+fields, minimal varints. If it rejects a message, protobuf re-encodes the message in that form or raises `DecodeError`.
 """
 
 from collections.abc import Callable

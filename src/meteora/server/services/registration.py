@@ -119,7 +119,7 @@ class Services:
             server.serve(add_ServerReflectionServicer_to_server, reflection_of(_of_node(port)))
 
     async def close(self) -> None:
-        """Stop the services' background work."""
+        """Stop the background work of the probes, locks, elections and lease requests."""
         await self.probes.stop()
         await self._claims.close()
         await self.lease_requests.close()

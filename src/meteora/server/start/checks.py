@@ -26,10 +26,10 @@ from meteora.transport.dialler import Dialler
 
 
 async def ensure_no_copy(config: NodeConfig, directory: DataDirectory, node: Node, search: PeerSearch) -> None:
-    """Raise `DataDirectoryError` if this member is running elsewhere, or a peer shows that its directory is stale.
+    """Raise `DataDirectoryError` if this member is found running elsewhere, or a peer shows that its data is stale.
 
-    Call this before the node starts and the Raft port opens, so that any response comes from another process. A copy of
-    a sole member is an independent cluster, unless it is configured to join.
+    This must run before the node starts and the Raft port opens, so that any response comes from another process. A
+    copy of a sole member is an independent cluster, unless it is configured to join.
     """
     is_alone = node.members.by_id.keys() == {node.node_id}
     places = await search.look() if config.peers_to_ask or not is_alone else []
@@ -55,11 +55,11 @@ async def ensure_only_cluster(config: NodeConfig, directory: DataDirectory, node
     """Raise `DataDirectoryError` if a sole member finds another cluster at a -p or --initial-cluster address.
 
     etcd's runbook restores a snapshot on every member, but in Meteora each restore creates a separate cluster. So does
-    each copy of a restored directory, with the same cluster id. Call this after the Raft port opens and before the KV
-    port does. If two nodes start together, at least one then finds the other.
+    each copy of a restored directory, with the same cluster id. This must run after the Raft port opens and before the
+    KV port does. If two nodes that list and can reach each other start together, at least one then finds the other.
 
     The conflicting addresses are persisted until they respond without a conflict or are removed from the flags. A
-    service manager keeps restarting a refused node, which must not take over when the other cluster is down. Such a
+    service manager may keep restarting a refused node, which must not take over when the other cluster is down. Such a
     node also runs this check before it opens its Raft port, so that no empty node joins it and the other cluster does
     not find it.
     """

@@ -55,7 +55,8 @@ def is_confirmed(
 ) -> bool:
     """Return whether the replies confirm this node's state. Raise `StateDiverged` if it is another cluster's.
 
-    A quorum must respond, because a peer that is still catching up may have received the same wrong state.
+    This node and the responding peers must form a quorum, because a peer that is still catching up may have received
+    the same wrong state.
     """
     verdicts = {reply.knows_witnesses for reply in replies if reply.HasField("knows_witnesses")}
     if False in verdicts or not members.instance_ids >= {instance_id, *unconfirmed_members}:

@@ -110,7 +110,7 @@ class NodeDisk:
         return has_log(self.directory.raft_path)
 
     def migrate_log(self) -> None:
-        """Migrate the log to this release's format. Blocks."""
+        """Migrate the log to this release's format. This call blocks."""
         if migrate_log(self.directory):
             _log.info("migrated the log format: older releases can no longer use this directory")
 
@@ -132,5 +132,5 @@ class NodeDisk:
         return Snapshots(self.directory.path, log, state_machine, parts.enter_context(closing(DiskThread("snapshots"))))
 
     def space(self) -> DiskSpace:
-        """Measure the disk space. Blocks."""
+        """Measure the disk space. This call blocks."""
         return disk_space(self.directory.path)

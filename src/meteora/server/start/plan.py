@@ -1,6 +1,6 @@
-"""The startup decision: resume as a member, join a cluster, bootstrap one, or refuse to start.
+"""The startup decision: resume, join, bootstrap, migrate from etcd, set the state aside, or refuse to start.
 
-This module does no I/O. It contains the startup checks that depend only on the configuration and on `Findings`.
+This module does no I/O. Its checks depend on the configuration and on `Findings`.
 """
 
 import shlex
@@ -22,12 +22,12 @@ class Findings(NamedTuple):
 
     identity: Identity | None = None
     former: Identity | None = None
-    """The identity of the state that was most recently moved aside, if any. None if the directory has a cluster."""
+    """The identity of the state last moved aside, if any. None if the directory has a cluster or `damage` is set."""
     has_log: bool = False
     has_only_etcd: bool = False
     """Whether the directory has etcd data and is not yet part of a Meteora cluster."""
     etcd_trace: str = ""
-    """The path of etcd data that a migration would miss, such as `.member`, or of a former member's marker."""
+    """The path of a trace of earlier data that forbids a bootstrap, such as `.member`, or an empty string."""
     old_data: str = ""
     """The name of the latest `.before-*` directory, left by a restore or recovery runbook. Empty if there is none."""
     damage: MeteoraError | None = None

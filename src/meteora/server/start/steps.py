@@ -1,7 +1,6 @@
 """Execution of the startup plan, until the data directory belongs to a cluster member.
 
-The cluster id is persisted only after the node has joined or bootstrapped a cluster. After an earlier crash, the next
-start therefore tries again.
+A join or a bootstrap persists the cluster id last. After an earlier crash, the next start therefore tries again.
 """
 
 import asyncio
@@ -49,8 +48,8 @@ class Start:
     def __init__(self, config: NodeConfig, disk: NodeDisk, damage: MeteoraError | None = None) -> None:
         """Make the initial plan without writing anything. Raises the errors of `plan_start`.
 
-        `damage` is the corruption error that ended the previous run. If it is given, the node sets its state aside and
-        replaces its previous instance.
+        `damage` is the corruption error that ended the previous run. If it is given, `run` tries to set the state aside
+        and replace the node's previous instance.
         """
         self.disk = disk
         self._directory = disk.directory
@@ -161,7 +160,7 @@ class Start:
         members: Mapping[str, peer_pb2.MeetReply],
         found: Findings,
     ) -> None:
-        """Join through the members whose bootstrap settings match. Others may require adding the node first."""
+        """Join, preferably through members whose bootstrap settings match. Others may require adding the node first."""
         causes = {address: why_unexpected(config, reply) for address, reply in members.items()}
         expecting = [address for address, cause in causes.items() if cause is None]
         # A node with .member was an etcd member, whose flags may have been stale for a long time.
@@ -197,10 +196,10 @@ class Start:
     async def _has_previous_instance(
         self, config: NodeConfig, host: Host, members: Sequence[str], former_instance_id: int
     ) -> bool:
-        """Return whether the node replaces a member, and so inherits its role and need not be added first.
+        """Return whether the node replaces a member, and so need not be added first.
 
-        The catch-up marker persists both facts, because the member record is gone once the previous instance is
-        removed.
+        The catch-up marker persists this and, if known, the inherited role, because the member record is gone once the
+        previous instance is removed.
         """
         if self._directory.replaces_replica is None:
             with suppress(JoinRefused):

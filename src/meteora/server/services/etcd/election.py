@@ -54,7 +54,7 @@ class ElectionService:
         return self._headed(election_pb2.ResignResponse(), revision)
 
     async def _change(self, message: Any, operation: Operation, request: Request) -> tuple[bool, int]:
-        """Apply `operation` if the request's leader key still exists. Return whether it did, and the revision."""
+        """Apply `operation` if the leader key's create revision matches. Return whether it did, and the revision."""
         if not message.HasField("leader"):
             raise EtcdError(Reason.LEADER_MISSING)
         leader = message.leader
@@ -82,7 +82,7 @@ class ElectionService:
     async def Observe(  # noqa: N802
         self, message: election_pb2.LeaderRequest, request: Request
     ) -> AsyncIterator[election_pb2.LeaderResponse]:
-        """Yield the current leader and each value that it proclaims. Once its key is deleted, repeat."""
+        """Yield the current leader and the values that it proclaims. Once its key is deleted, repeat."""
         name = range_of(message.name)
         await request.admit_read(name)
         request.ensure_may(Access.READ, *name)
@@ -102,7 +102,7 @@ class ElectionService:
                     yield response
 
     async def _proclaimed(self, stream: WatchStream) -> AsyncIterator[election_pb2.LeaderResponse]:
-        """Yield the values that the leader proclaims, until its key is deleted."""
+        """Yield the values that the leader proclaims, until its key is deleted or the watch ends."""
         while isinstance(item := await next_item(stream), Events):
             for revision, events in item.responses:
                 for event in rpc_pb2.WatchResponse.FromString(b"".join(events)).events:

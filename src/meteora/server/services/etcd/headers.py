@@ -8,7 +8,7 @@ from meteora.state.keyspace.pairs import varint
 from meteora.state.keyspace.ranges import Answer
 
 JOINED_BYTES: Final = 64 << 10
-"""Maximum bytes of a response whose chunks are joined on the event loop."""
+"""Bytes above which a response with several chunks is not joined into one buffer."""
 
 # The tags of a response's header, and of the header's fields.
 _HEADER: Final = b"\x0a"
@@ -50,7 +50,7 @@ class Headers:
         return _HEADER + varint(len(numbers)) + numbers
 
     def encoded(self, answer: Answer) -> bytes | Parts:
-        """Return the encoded response with its header. A large response stays in chunks."""
+        """Return the encoded response with its header. A large response with several chunks is not joined."""
         header = self.alone(answer.revision)
         if len(answer.parts) > 1 and answer.size_bytes() > JOINED_BYTES:
             return Parts((*answer.parts, header + answer.rest))

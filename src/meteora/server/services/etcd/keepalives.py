@@ -1,6 +1,6 @@
 """`LeaseKeepAlive`: lease renewal streams, with one response per request, in order.
 
-A stream reads ahead of its responses, so a pending renewal does not delay sending later ones to the leader.
+A stream reads ahead of its responses, so several of its renewals can be in flight at once.
 """
 
 import asyncio

@@ -52,8 +52,8 @@ class KvService:
     ) -> AsyncIterator[bytes]:
         """Stream a range in chunks, at the pace of the client. The last chunk carries the header.
 
-        Like etcd, this rejects filters and any order but ascending by key, but accepts a sort target without a sort
-        order. Such a range is sent as one chunk.
+        Like etcd, this rejects filters and any explicit order but ascending by key. A sort target other than the key is
+        accepted without a sort order. Such a range is sent as one chunk.
         """
         query = query_of(message.SerializeToString())
         is_sorted = query.order is not Order.KEY

@@ -3,8 +3,8 @@
 An attached key is deleted with its lease. So a caller that renews or revokes a lease, or attaches a key to it, needs
 write permission on every attached key. A caller may see a lease if it may read all its keys or write all of them.
 
-Rule: a read or write check looks up at most one key per permission of the caller, plus one. It looks up none for root,
-or if one permission covers the cached common prefix of the lease's keys.
+Rule: `may_read` and `may_write` each look up at most one key per permission of the caller, plus one. They look up none
+for root, or if one permission covers the prefix that `view.lease_prefix` returns.
 """
 
 from collections.abc import Callable, Collection

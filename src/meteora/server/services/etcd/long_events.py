@@ -1,7 +1,6 @@
 """Limits the memory of large events that watch streams have dequeued but not yet sent.
 
-A port's own limits count only the response in flight. They miss later fragments, and responses that wait for conversion
-to JSON.
+A port's own limits don't count fragments that are not yet written, or responses that wait for conversion to JSON.
 """
 
 from typing import Final
@@ -12,7 +11,7 @@ from meteora.rpc.wire.status import CallFailed, StatusCode
 from meteora.state.keyspace.events import MAX_REVISION_BYTES
 
 MAX_BYTES: Final = 2 * MAX_REVISION_BYTES
-"""Maximum bytes across all streams. Events that several streams share count once."""
+"""Bytes of large events across all streams above which calls are aborted. Shared responses count once."""
 
 
 class _Senders:

@@ -35,7 +35,7 @@ BLOB_BYTES: Final = 1 << 20
 """Maximum bytes of snapshot data per message."""
 
 MAX_ALARMS: Final = 100
-"""Number of alarms at which clients can't raise more. Any member id is accepted, and each status lists all alarms."""
+"""Number of alarms at which clients can't raise more. Any member id is accepted, and status responses list the ids."""
 
 _VERSION: Final = re.compile(r"\d+\.\d+(\.\d+)?", re.ASCII)
 

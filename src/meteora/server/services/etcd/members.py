@@ -1,7 +1,7 @@
 """The cluster's members as etcd clients see them.
 
-Clients replace their endpoints with the addresses in this list. So a wildcard host is replaced with the host at which
-the client reached this node.
+Clients may replace their endpoints with the addresses in this list. So a wildcard host is replaced with the host at
+which the client reached this node or, if that is unknown, with this node's hostname.
 """
 
 from collections.abc import Iterable, Mapping
@@ -16,7 +16,7 @@ from meteora.server.requests.request import Request
 
 
 class Schemes(NamedTuple):
-    """The URL schemes of the client and peer ports, which are the same on all members."""
+    """The URL schemes of this node's first client URL and its peer URL. They are the default for other members."""
 
     clients: str = "http://"
     peers: str = "http://"

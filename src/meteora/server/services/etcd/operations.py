@@ -1,7 +1,7 @@
 """Ranges, puts, deletes and transactions of etcd's API. Their handlers don't need an asyncio task.
 
-A put or a delete is a transaction with one operation, so `KvOperations._write` handles almost every write. The
-exception is a plain single-key delete: `delete_key` uses a shorter command for it, and also serves `Unlock`.
+`KvOperations._write` handles puts, deletes and writing transactions. The exception is a single-key delete without
+`prev_kv` or a request id: `delete_key` uses a shorter command for it, and also serves `Unlock`.
 """
 
 from functools import partial
@@ -25,7 +25,10 @@ from meteora.state.keyspace.query import Query
 from meteora.state.keyspace.transaction import Compare, Delete, Put, Read, Transaction, alone, parts_of
 
 CONDITION_BYTES: Final = 6 * MAX_KEY_BYTES
-"""Bytes by which a conditional put may exceed the request limit. An update under a lock names five keys."""
+"""Upper bound on the bytes by which a conditional put may exceed the request limit.
+
+An update under a lock names five keys.
+"""
 
 GRANT_KEY: Final = b"meteora-grant"
 """Metadata key that makes the node grant a write's lease before the write. Its value is the TTL in seconds."""
@@ -150,7 +153,7 @@ class KvOperations:
         return self.headers.encoded(answer)
 
     def _grant(self, transaction: Transaction, request: Request) -> None:
-        """Queue the grant of the first lease that a write names. The write follows it in the log."""
+        """Try to queue the grant of the first lease that a write names, ahead of that write."""
         text, leases = request.metadata[GRANT_KEY], leases_of(transaction)
         if not leases:
             return
@@ -162,9 +165,9 @@ class KvOperations:
         self.node.keyspace.begin_grant(leases[0], ttl_seconds, request.deadline, request.client)
 
     def _ensure_conditional_put(self, transaction: Transaction, size_bytes: int) -> None:
-        """Reject an oversized transaction, unless it is a conditional put within `CONDITION_BYTES` of the limit.
+        """Reject an oversized transaction, unless the excess is small and its success branch is one nonempty put.
 
-        Each value must still be within the request limit.
+        The value of each put must still be within the request limit.
         """
         put = transaction.success[0] if len(transaction.success) == 1 else None
         # The write must stay small enough for a member to forward.

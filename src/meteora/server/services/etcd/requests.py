@@ -27,21 +27,21 @@ from meteora.state.keyspace.transaction import (
 MAX_OPERATIONS: Final = DEFAULT_MAX_TXN_OPS
 """Default maximum length of a transaction's compare, success and failure lists.
 
-A nested transaction's limit is its parent's, minus the parent's longest list. `--max-txn-ops` raises the limit above
-this value only for the outermost transaction, so the nesting is never deeper than every release can apply.
+A nested transaction's limit is its parent's minus the parent's longest list, capped at `MAX_OPERATIONS - 1`. So raising
+`--max-txn-ops` does not allow deeper nesting, which older releases might be unable to apply.
 """
 
 MAX_PARTS: Final = 5_000
-"""Maximum compares and operations in a transaction, including nested ones. The event loop checks and applies them.
+"""Limit on a transaction's compares and operations, including nested ones, because the event loop parses them.
 
-This allows a branch of 64 nested transactions with 64 operations each, which etcd accepts by default. Entries past the
-first `MAX_OPERATIONS` of a list don't count.
+Entries past the first `MAX_OPERATIONS` of a list don't count. The limit allows a branch of 64 nested transactions with
+64 operations each, which etcd accepts by default.
 """
 
 MAX_RANGES: Final = 3 * MAX_OPERATIONS
 """Maximum ranges that a transaction compares or deletes: as many as fit without nesting by default.
 
-Each range is a scan that delays later writes.
+Each range may need a scan that delays later writes.
 """
 
 # These lists are indexed by etcd's enum values.
@@ -89,7 +89,7 @@ _FIRST_TARGET_FIELD: Final = 4
 """Field number of a compare's operand for target 0. The fields for the other targets follow in order."""
 
 _COUNT: Final = 100
-"""Meteora's key-count compare target. Its number is far from any that etcd may add."""
+"""Meteora's key-count compare target. Its number is far above etcd's targets, to avoid a future clash."""
 
 # Twice as fast as a `NamedTuple` constructor, as in `meteora.state.command`.
 _new = tuple.__new__

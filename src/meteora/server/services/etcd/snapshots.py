@@ -1,7 +1,7 @@
 """Snapshots in etcd's own format, for `etcdutl snapshot restore`.
 
-With a leader, a snapshot contains every acknowledged write. Runbooks for quorum loss start with a snapshot, so a node
-that stays without a leader sends its local state, as etcd does.
+With a leader, a snapshot contains every write acknowledged before the request. Runbooks for quorum loss start with a
+snapshot, so a node that stays without a leader sends its local state, as etcd does.
 """
 
 import asyncio
@@ -25,7 +25,7 @@ from meteora.state.users import unknown_to_etcd
 from meteora.storage.external_sort import Scratch
 
 PAGE_STEPS: Final = 32
-"""Writer steps per time slice on the scan thread. Other scans and cancellation wait for the slice to finish."""
+"""Maximum writer steps per time slice on the scan thread. Other scans and cancellation wait for the slice."""
 
 LOGGED_USERS: Final = 20
 """Maximum number of user names in one log line."""
@@ -76,7 +76,7 @@ class EtcdSnapshots:
             raise aborted(grpc.StatusCode.RESOURCE_EXHAUSTED, f"{error}: {advice}") from None
 
     async def _catch_up(self, deadline: float) -> bool:
-        """Return True once the node has all acknowledged writes, or False if no leader is elected in time."""
+        """Return True once the node has caught up with the leader, or False if it learns of no leader in time."""
         node, loop = self._node, asyncio.get_running_loop()
         # Leave the last quarter of the time for the snapshot itself, in case the client's deadline is short.
         leader_deadline = (loop.time() + 3 * deadline) / 4

@@ -3,8 +3,8 @@
 This module translates messages and checks permissions. `meteora.node.watch.watches` decides which watch gets which
 event, and in which order.
 
-Responses are assembled from encoded fields, because watchers of the same keys share everything but the watch id.
-Protobuf allows a message's fields in any order.
+Responses are assembled from encoded fields, so that watches with the same keys and options can share the encoded
+events. Protobuf allows a message's fields in any order.
 """
 
 import asyncio
@@ -31,13 +31,13 @@ from meteora.state.keyspace.transaction import FROM_KEY
 from meteora.state.users import Access
 
 FRAGMENT_BYTES: Final = (2 << 20) - 128
-"""Bytes of events per fragment, for clients that request fragments. It leaves space for the header within 2 MiB."""
+"""Target bytes of events per fragment: 2 MiB minus space for the header. A larger event gets its own fragment."""
 
 LONG_BYTES: Final = 1 << 20
 """Bytes above which events count as large: they are sent from shared buffers, or in fragments on request."""
 
 AT_ONCE_BYTES: Final = 256 << 10
-"""Bytes of responses that are written in one batch before flow control applies."""
+"""Bytes at which a batch of responses is closed, so that flow control can apply."""
 
 NO_WATCH: Final = -1
 """The watch id in a response that concerns no watch, or the whole stream."""
@@ -222,7 +222,7 @@ class _Client(Conversation):
     # Responses
 
     def respond(self) -> bytes | Parts | Messages | None:
-        """Return the next response. Raises `EtcdError` if the stream ends here."""
+        """Return the next response, or None if none is ready. Raises the error that ends the stream."""
         while True:
             if self._unsent is not None and (response := next(self._unsent, None)) is not None:
                 return response

@@ -1,1 +1,1 @@
-"""Meteora's own services, as in `meteora-proto/proto`."""
+"""Meteora's own services, as in `meteora-proto/proto`, and gRPC's health and reflection services."""

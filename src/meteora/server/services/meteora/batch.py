@@ -4,7 +4,8 @@ Rules:
 
 - Once the batch is admitted, each operation succeeds or fails separately.
 - All operations are queued before any is awaited, and none needs a task. This makes a batch cheap.
-- Cancelling the call cancels its operations. A write continues if its retry is also waiting for it.
+- Cancelling the call cancels the futures of its operations. A write may still be applied, for example if it is already
+  proposed or its retry is also waiting for it.
 """
 
 import asyncio
@@ -209,7 +210,7 @@ class _Batch:
                 _note(self._parts[position], each.future)
 
     def log_deletes(self) -> None:
-        """Log a warning if the batch has deleted many keys, or may have. Call it after `abandon`."""
+        """Log a warning if the batch has deleted many keys, or may have. `abandon` must have been called."""
         if len(self._deletes) < LARGE_DELETE_KEYS:
             return
         deleted: list[Record] = []

@@ -1,9 +1,11 @@
 """gRPC's health service, which reports to load balancers and probes which services this node can serve.
 
+Until shutdown begins:
+
 - Services that need a quorum are serving once a leader has confirmed a read, and then while the node is alive and knows
-  a leader. A quick election is not reported.
-- All other services, and the whole server (the empty name), are serving while the node is alive (as in `/livez`).
-  Kubernetes checks the empty name by default and restarts a container that is not serving, but a restart does not
+  a leader. A quick election is normally not reported.
+- The other Meteora and etcd services, and the whole server (the empty name), are serving while the node is alive (as in
+  `/livez`). A Kubernetes liveness probe checks the empty name by default, and restarting the container would not
   restore a quorum.
 """
 
@@ -31,7 +33,7 @@ class HealthReporter:
     """Keeps the health status of one node's services up to date."""
 
     def __init__(self, node: Node, probes: Probes, *, of_cluster: Iterable[str], of_node: Iterable[str]) -> None:
-        """`of_cluster` names the services that need a quorum, and `of_node` all other services."""
+        """`of_cluster` names the services that need a quorum, and `of_node` those that only need a live node."""
         self.servicer = health.aio.HealthServicer()
         self._node = node
         self._probes = probes
@@ -41,7 +43,7 @@ class HealthReporter:
         self._published: dict[str, int] = {}
 
     async def run(self) -> None:
-        """Report each change, until cancelled."""
+        """Check and publish the status periodically, until cancelled."""
         await self._publish(self._of_cluster, is_serving=False)
         while True:
             await self.report()

@@ -42,10 +42,10 @@ BYTE_SECONDS: Final = 1 / (1 << 20)
 """Seconds per key and per byte that are added to an undo's write timeout. A retry would only add load."""
 
 RECEIVE_SECONDS: Final = 60.0
-"""Seconds for a caller to send its plan. The transfer time of the received bytes at 1 Mbit/s is added."""
+"""Base timeout in seconds for a caller to send its plan. It is extended in proportion to the data received."""
 
 MAX_REVERTS: Final = 4
-"""Maximum concurrent `Revert` calls by non-root users on a node. Each user may have one."""
+"""Number of `Revert` slots for non-root users on a node. A call takes one at its first key; a user may hold one."""
 
 _KIND: Final = CommandKind.RANGE_TRANSACTION
 """An undo's command kind. It gets its own log entry, which is applied on a thread if it is large."""
@@ -78,7 +78,7 @@ class _PlannedChange(NamedTuple):
 
 
 class HistoryService:
-    """Serves one node's history. Long reads and large plans run on a thread."""
+    """Serves one node's history and undo requests."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -112,7 +112,7 @@ class HistoryService:
         return reply
 
     async def Undo(self, message: history_pb2.UndoReq, request: Request) -> history_pb2.UndoReply:  # noqa: N802
-        """Recompute the plan that the caller has seen, and apply it."""
+        """Recompute the plan that the caller has seen, and apply it or report its conflicts."""
         request_id = await request.take_write()
         undo, permissions, planned_at = _undo_of(message, request), request.permissions(), message.planned_at
         if not planned_at:

@@ -80,7 +80,7 @@ class InspectionService:
         )
 
     def _lagging(self, revision: int, limit: int) -> Iterator[pb.LaggingStream]:
-        """Yield the streams with an unsent event at or before `revision`, furthest behind first."""
+        """Yield up to `limit` streams with an unsent event at or before `revision`, furthest behind first."""
         unsent = ((stream.first_unsent(), request) for stream, request in self._watchers.items())
         lagging = ((*first, request) for first, request in unsent if first is not None and first[0] <= revision)
         for first_revision, watch, request in nsmallest(limit, lagging, key=lambda each: each[0]):

@@ -19,9 +19,9 @@ from meteora.state.kept_results import MAX_RESULTS_PER_CLIENT, read_revisions
 from meteora.state.users import Access
 
 KEPT_REVISIONS: Final = MAX_RESULTS_PER_CLIENT // 2
-"""Number of a client's puts and deletes whose revisions are stored for retries.
+"""Size of the window of a client's sequence numbers in which requested revisions are stored for retries.
 
-The count starts at the client's oldest unfinished write. Storing more could evict that write's result.
+The window starts at the client's oldest unfinished write. It protects that write's result from eviction.
 """
 
 # The numbers of the fields of a `PutReq` and a `DeleteReq`.
@@ -45,7 +45,7 @@ def may_get(request: Request, key: bytes, serializable: bool) -> bool:
 
 
 def queue_get(node: Node, request: Request, key: bytes, serializable: bool) -> asyncio.Future[bytes | None]:
-    """Read a value. Call `ensure_may_read` before the caller sees it."""
+    """Queue the read of a value. The caller must call `ensure_may_read` before it sends the value."""
     deadline, client = request.deadline, request.client
     return node.stale_reads.queue(key, deadline, client) if serializable else node.get(key, deadline, client)
 

@@ -25,7 +25,7 @@ class PeerService(PeerReceiver):
     async def Join(  # type: ignore[override]  # noqa: N802  it takes a `Request`
         self, message: peer_pb2.JoinReq, request: Request
     ) -> peer_pb2.JoinReply:
-        """Add the caller as a learner."""
+        """Handle a node's join request."""
         self._warn_of_wildcards(message.address.raft_address, request.call.peer())
         return await self._cluster.join(message, request)
 
@@ -48,7 +48,7 @@ class PeerService(PeerReceiver):
         message: peer_pb2.UsersTurnReq,
         request: Request,  # noqa: ARG002  the policy has admitted the member
     ) -> peer_pb2.UsersTurnReply:
-        """Acquire or release, for a member, the leader's lock that serializes changes to users and roles."""
+        """Acquire or release, for a member, the leader's advisory lock on changes to users and roles."""
         return await answer_turn(self._node, message)
 
     def _warn_of_wildcards(self, newcomer_address: str, caller: str) -> None:

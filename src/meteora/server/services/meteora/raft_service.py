@@ -16,7 +16,7 @@ from meteora.server.requests.request import Request
 from meteora.server.services.meteora.replies import Replies
 
 OPENING_SECONDS = 0.5
-"""Seconds that `NodeStatus` waits for a new member to catch up. Usually enough; clients wait twice as long."""
+"""Maximum seconds that `NodeStatus` waits for a new member to catch up. Short, so that clients don't time out."""
 
 _ROLES = {
     RoleName.FOLLOWER: raft_pb2.FOLLOWER,

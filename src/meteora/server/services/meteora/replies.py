@@ -17,7 +17,7 @@ _STALENESS_MILLISECONDS: Final = b"\x30"
 
 
 class Replies:
-    """Cached replies that depend only on the members and the leader. Callers must not modify them."""
+    """Builds replies, and caches their member addresses and leader id. Callers must not modify `status()`."""
 
     def __init__(self, node: Node) -> None:
         self._node = node
@@ -76,7 +76,7 @@ class Replies:
         return self._status
 
     def change(self, state: common_pb2.State) -> raft_pb2.ChangeReply:
-        """Return the reply to a membership change."""
+        """Return the reply to a membership change or a leadership transfer."""
         reply = raft_pb2.ChangeReply(state=state, leader_id=self._node.leader_id)
         reply.address_map.MergeFrom(self.status().address_map)
         return reply

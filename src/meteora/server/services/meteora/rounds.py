@@ -6,7 +6,7 @@ transactions of a round are proposed together.
 Rules:
 
 - A round only orders attempts. The transactions' compares ensure correctness, with or without rounds.
-- A round ends when no client is waiting, so a single client is never delayed.
+- A round ends once no client holds or awaits the ticket, so an uncontended transaction does not wait for a timer.
 - No ticket is issued while a round is being applied, so later clients learn of its writes from their watches.
 - A client sees an earlier transaction only if it may read all keys that the transaction names.
 """
@@ -22,7 +22,7 @@ ROUND_SECONDS: Final = 0.02
 """Maximum seconds that a transaction waits for later ones."""
 
 ROUND_BYTES: Final = 64 << 10
-"""Bytes of transactions at which a group commit is proposed. Each joining client receives the earlier ones."""
+"""Bytes of transactions at which a group commit is proposed. This bounds the replies, which carry earlier ones."""
 
 TICKET_SECONDS: Final = 0.2
 """Seconds after which a ticket expires, and after which an idle prefix is dropped."""
@@ -68,7 +68,7 @@ class Rounds:
     def enter(
         self, deadline: float, may_read: Callable[[Keys], bool], *, is_alone: bool
     ) -> "asyncio.Future[round_pb2.EnterReply]":
-        """Queue a client for the ticket. At `deadline` (loop time), the client gets a reply without a ticket."""
+        """Queue a client for the ticket. If it is still waiting at `deadline` (loop time), its reply has no ticket."""
         reply: asyncio.Future[round_pb2.EnterReply] = self._loop.create_future()
         self._waiting.append(_Waiter(reply, is_alone, may_read))
         self._advance()
