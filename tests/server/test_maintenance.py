@@ -172,7 +172,7 @@ def test_one_whose_client_takes_nothing_is_given_up(
     wait_until(lambda: not laden.node.scans.is_busy, "the backup is given up")
     code, details, _ = refusal_of(lambda: list(call))
     assert code is grpc.StatusCode.UNAVAILABLE
-    assert "the client read nothing" in details
+    assert "the client did not read the next message" in details
 
 
 def test_one_under_way_ends_when_the_node_stops(tmp_path: Path, free_port: Callable[[], int]) -> None:
