@@ -183,7 +183,9 @@ def has_kind(data: bytes, kind: int) -> bool:
 def decode_batch(data: bytes) -> list[Command]:
     """Decode the commands in an entry's data. Raises `Corruption` unless it is a complete, valid batch."""
     if data[:1] != _VERSION:
-        raise Corruption(f"a command batch has unknown version {data[:1]!r}: it was written by another release")
+        raise Corruption(
+            f"a command batch has unknown version {data[:1]!r}: it is corrupt or was written by another release"
+        )
     commands: list[Command] = []
     offset, end = 1, len(data)
     header_bytes = _HEADER.size
@@ -214,7 +216,9 @@ def decode_batch(data: bytes) -> list[Command]:
         raise Corruption(f"command {len(commands)} of a batch can't be read: {error}") from error
     except KeyError:
         what = f"command {len(commands)} of a batch is of kind {kind} with flags {flags}"
-        raise Corruption(f"{what}, which this release does not know: it was written by another release") from None
+        raise Corruption(
+            f"{what}, which this release does not know: it is corrupt or was written by another release"
+        ) from None
     if offset != end:
         raise Corruption(f"a command batch of {end} bytes is truncated in command {len(commands) - 1}")
     return commands

@@ -126,7 +126,7 @@ class Move:
         if self._directory.lock.is_lost():
             return  # member/ may have been replaced.
         if self._directory.cluster_id or self._note.pledge or self._note.is_joining:
-            _log.warning("etcd stays blocked: other members depend on this node", remedy="start this node again")
+            _log.warning("etcd stays blocked: other members may depend on this node", remedy="start this node again")
             return
         (self._directory.path / SWAP).unlink(missing_ok=True)
         self._directory.discard_identity()
@@ -202,7 +202,7 @@ class Move:
                 agreement.standing.is_converted = True
             else:
                 if agreement.is_ahead_of(replies):
-                    _log.warning("no other node has the last writes, so they were not compared")
+                    _log.warning("no responding peer has the last writes, so they were not compared")
                 self._bootstrap(report)
 
     async def _convert(self, report: Report) -> None:

@@ -73,7 +73,7 @@ def slow_disk(view: View) -> Iterator[str]:
     slowest = max((sample.slowest_disk for sample in view.samples[-SLOW_DISK_SAMPLES:]), default=0.0)
     seconds = max(slowest, view.node.log_write.seconds)
     if seconds > SLOW_DISK_SECONDS:
-        yield f"The disk of this node is slow: a write to the log took up to {seconds:.1f} s in the last half minute."
+        yield f"The disk of this node is slow: a write to the log took about {seconds:.1f} s in the last half minute."
 
 
 def no_room(view: View) -> Iterator[str]:
