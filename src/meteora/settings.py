@@ -1,7 +1,7 @@
-"""Setting declarations. Each setting is declared once, on its `NodeConfig` field.
+"""Declarations of node settings, which are attached to `NodeConfig` fields.
 
 The `meteora start` option, the environment variable, the TOML key and the row in docs/reference/configuration.md are
-all derived from that declaration. A `Kind` is plain data; the converters are in `cli/setting_types.py`.
+derived from a setting's declaration. A `Kind` is plain data; the converters are in `cli/setting_types.py`.
 """
 
 import json
@@ -18,7 +18,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Flag:
-    """A boolean option that takes no value."""
+    """A boolean setting."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,7 +154,7 @@ def as_toml(value: Any) -> str:
 
 
 def as_plain(value: Any) -> Any:
-    """Convert a setting's value to a type that TOML and JSON can represent."""
+    """Convert a path to a string and a tuple to a list, for TOML and JSON. Return other values unchanged."""
     if isinstance(value, Path):
         return str(value)
     return list(value) if isinstance(value, tuple) else value

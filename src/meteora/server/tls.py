@@ -36,7 +36,7 @@ class NodeTls(NamedTuple):
 
 
 def open_tls(config: NodeConfig, data_directory: Path) -> NodeTls:
-    """Load the certificates, generating self-signed ones if so configured. Blocks.
+    """Load the certificates, generating self-signed ones if so configured. This call blocks.
 
     Raises `ConfigurationError` or `DataDirectoryError`.
     """
@@ -66,7 +66,10 @@ def open_tls(config: NodeConfig, data_directory: Path) -> NodeTls:
 
 
 def for_http1(config: NodeConfig, kv: IncomingTls) -> IncomingTls:
-    """Return the KV port's TLS configuration without HTTP/2 in ALPN. Blocks. Raises `ConfigurationError`."""
+    """Return the KV port's TLS configuration without HTTP/2 in ALPN.
+
+    This call blocks. Raises `ConfigurationError`.
+    """
     certificates = Certificates(kv.certificates.files, alpn=(HTTP1,), restrictions=_restrictions(config))
     return IncomingTls(certificates, service="kv", allowed_names=kv.allowed_names)
 

@@ -1,6 +1,6 @@
-"""Alarms that clients raise through etcd's API. Puts are rejected while an alarm is active.
+"""Alarms that clients raise through etcd's API. Ordinary puts are rejected while an alarm is active.
 
-These are separate from the disk space alarms, which are derived from measured disk usage.
+Unlike the alarms that are derived from measured disk usage, these are stored in the replicated state.
 """
 
 import struct

@@ -15,7 +15,7 @@ the `kv/` database, unique and ascending, so a backup includes everything that a
 The CRCs locate corruption and verify each frame before it is parsed. The digest verifies the whole file. Both detect
 accidental corruption only, not tampering.
 
-Rule: a reader needs memory for only one frame, regardless of the file's content.
+Rule: a reader reads one frame at a time, so its memory use is bounded regardless of the file's content.
 """
 
 import hashlib
@@ -162,7 +162,7 @@ class BackupReader:
         """The summary. None until all records have been read and the whole file is verified."""
 
     def records(self) -> Iterator[Pair]:
-        """Yield all records in key order. Do not trust any of them until the iteration finishes without an error."""
+        """Yield all records in key order. The caller must not trust them until the iteration ends without an error."""
         while True:
             kind, payload = self._frame()
             if kind == _END:

@@ -20,7 +20,7 @@ class Batches:
         """Batches by `id(data)`. Holding a reference to the data prevents reuse of its id."""
 
     def encode(self, commands: list[Command]) -> bytes:
-        """Encode like `encode_batch` and cache the commands. The caller must not modify the list afterwards."""
+        """Encode like `encode_batch`, and cache a small batch. The caller must not modify the list afterwards."""
         data = encode_batch(commands)
         if len(data) <= MAX_CACHED_BYTES:
             self._known[id(data)] = data, commands

@@ -1,6 +1,7 @@
-"""Integrity check for the state of a stopped node: every table and every structured record.
+"""Integrity check for the state of a stopped node: its tables and most structured records.
 
-User values are opaque, so only the table checksums cover them. The check continues after an error and writes nothing.
+User values are opaque, so only the table checksums cover them. The check continues after a corrupt record and does not
+modify the state.
 """
 
 from dataclasses import dataclass
@@ -83,7 +84,7 @@ def _take(path: Path, key: bytes, record: bytes, found: FoundState) -> None:
 
 
 def _check(path: Path, key: bytes, record: bytes) -> None:
-    """Raise `Corruption` if a record is corrupt or has an unknown key."""
+    """Raise `Corruption` if a record fails to decode or has an unknown key. Some known records are not decoded."""
     if key[:1] == KEPT_RESULTS:
         decode_result_key(key)
         decode_result(record)

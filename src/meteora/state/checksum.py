@@ -6,7 +6,7 @@ resulting membership. Rules:
 - The checksum is updated per entry, so it does not depend on how entries are grouped into writes.
 - It is written atomically with the state (`meteora.state.machine`), so it is correct after a crash and is included in
   snapshots.
-- Any change to command effects or hashed records must increase `ROLLING_HASH_VERSION`. Replicas with different versions
+- A change to the hashed bytes of an existing log must increase `ROLLING_HASH_VERSION`. Replicas with different versions
   are not compared.
 
 A mismatch persists within a chain: for the same input, CRC-32 maps different checksums to different checksums. (A
@@ -32,8 +32,8 @@ CHECKPOINT_ENTRIES: Final = 100
 """Entries between checkpoints. Small enough that replicas are compared soon even if writes are rare."""
 
 REMEMBERED_CHECKPOINTS: Final = 32
-"""Checkpoints kept in memory. A replica that lags by up to 3,200 entries can be compared under write load, where each
-entry holds all writes received during one fsync. A replica that lags further is compared after it catches up.
+"""Checkpoints kept in memory, which span about 3,200 entries. A replica that lags further is compared after it catches
+up.
 """
 
 CHAIN_ENTRIES: Final = 100_000
@@ -67,7 +67,7 @@ class RollingHash:
         self._remembered: deque[Checkpoint] = deque(maxlen=REMEMBERED_CHECKPOINTS)
 
     def take(self, entry: Entry, effects: bytes) -> None:
-        """Add the next applied entry and its effects to the checksum."""
+        """Add the next applied entry and its effects to the checksum, if a chain exists or starts at this entry."""
         term, index, data, kind = entry
         if index % CHAIN_ENTRIES == 1:
             self._begun_at, self._checksum = index - 1, 0

@@ -1,10 +1,11 @@
 """Commands and their encoding in a log entry.
 
-An entry's data is a batch: a version (u8), then consecutive commands. A command is big-endian: kind (u8), flags (u8: 1
-for `retry`, 2 for `keeps_result`), client id, sequence, first outstanding (u64 each), key length, value length (u32
-each), key, value. The enclosing entry carries the checksum.
+An entry with commands holds a batch: a version (u8), then consecutive commands. A command is big-endian: kind (u8),
+flags (u8: 1 for `retry`, 2 for `keeps_result`), client id, sequence, first outstanding (u64 each), key length, value
+length (u32 each), key, value. The enclosing entry carries the checksum.
 
-Rule: a replica that cannot decode a batch stops. Skipping a command would make it diverge from the other replicas.
+Rule: a replica that cannot decode a committed batch stops. Skipping a command would make it diverge from the other
+replicas.
 """
 
 import struct
@@ -181,7 +182,7 @@ def has_kind(data: bytes, kind: int) -> bool:
 
 
 def decode_batch(data: bytes) -> list[Command]:
-    """Decode the commands in an entry's data. Raises `Corruption` unless it is a complete, valid batch."""
+    """Decode the commands in an entry's data. Raises `Corruption` for a bad header or a truncated command."""
     if data[:1] != _VERSION:
         raise Corruption(
             f"a command batch has unknown version {data[:1]!r}: it is corrupt or was written by another release"

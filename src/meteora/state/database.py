@@ -3,9 +3,8 @@
 RocksDB's write-ahead log is disabled, because the Raft log serves that purpose. A crash loses unflushed writes, and the
 entries after `flushed_index` may then have to be replayed.
 
-The threads read, flush, copy, scan and compact while the state machine writes. Long-running work is throttled
-(`meteora.storage.throttle`), and `abandon` or `abandon_long_write` cancels it. A snapshot can replace the database: see
-`replace`.
+The threads read, flush, copy, scan and compact while the state machine writes. `abandon` or `abandon_long_write`
+cancels throttled work (`meteora.storage.throttle`). A snapshot can replace the database: see `replace`.
 """
 
 import math
@@ -39,9 +38,9 @@ from meteora.storage.snapshot_files import Manifest, remove
 from meteora.storage.throttle import Abandoned, Throttle
 
 REPLAY_BOUND_BYTES: Final = 64 * 1024 * 1024
-"""Bytes of entries that may have to be replayed after a crash: one or two seconds of work.
+"""Target for the most bytes of entries to replay after a crash: one or two seconds of work.
 
-A flush starts at half this size, because writes continue during the flush.
+A flush is due at half this size, because writes continue during the flush.
 """
 
 SUSPEND_COMPACTION_AFTER_BYTES: Final = 4 * 1024 * 1024
@@ -128,7 +127,7 @@ class StateDatabase:
 
     @classmethod
     def open(cls, path: Path) -> Self:
-        """Open or create the database in the directory `path`. Blocks.
+        """Open or create the database in the directory `path`. This call blocks.
 
         Raises `Corruption`, `DiskFull` or `DiskFailure`.
         """
@@ -317,8 +316,8 @@ class StateDatabase:
     async def create_snapshot(self, directory: Path) -> Manifest | None:
         """Write a consistent snapshot of the state into `directory`, which is emptied first.
 
-        Return None if `abandon` cancels the work. Raises `Corruption`, `DiskFull` or `DiskFailure`. After a
-        cancellation or an error, the directory is removed and the database remains usable.
+        Return None if `abandon` cancels the work. Raises `Corruption`, `DiskFull` or `DiskFailure`. A partly written
+        snapshot is removed.
         """
         ensure(self._written_index > 0, "can't create a snapshot before any entry is applied")
         return await self._abandonable(write_snapshot, self.rocks, directory, self._new_table)
@@ -328,8 +327,8 @@ class StateDatabase:
 
         The new state is durable on return and must be passed to `replace` or `discard`. It takes over the snapshot's
         tables, and the snapshot is removed. Return None if `abandon` cancels the work. Raises `DiskFull`,
-        `DiskFailure`, or `SnapshotDamaged` if the snapshot does not match its manifest. If no state is returned,
-        `target` is removed and this database remains usable.
+        `DiskFailure`, `ReleaseTooOld`, or `SnapshotDamaged` if the snapshot is invalid. If loading the snapshot fails
+        or is cancelled, `target` is removed. This database is not changed.
         """
         state = await self._abandonable(build_state, snapshot, manifest, target, self._new_database)
         if state is not None:
@@ -337,9 +336,9 @@ class StateDatabase:
         return state
 
     def replace(self, state: State) -> tuple[Path, Rocks]:
-        """Switch to the database of a state from `build`. Return the old database, for `discard`.
+        """Switch to the database of a state from `build`. Return the old path and database, for `discard`.
 
-        In-flight reads finish on the old database.
+        In-flight reads continue to use the old database.
         """
         old = self.path, self.rocks
         self._built.remove(state)
@@ -382,7 +381,7 @@ class StateDatabase:
         return None
 
     def close(self) -> None:
-        """Flush, so that a restart needs no replay, and close the database and all built states. Blocks."""
+        """Flush and close the database and all built states. This call blocks."""
         self.abandon()
         self.abandon_long_write()
         for thread in (self._writer, *self._threads, self._flusher):

@@ -6,20 +6,20 @@
     root/snapshot-in/  a snapshot being received; the transfer resumes after a restart
     root/snapshot-out/ a snapshot created by this node; discarded after a restart
 
-No state directory is ever renamed or overwritten. The steps are:
+An installation never renames or overwrites the current state directory. The steps are:
 
 1. `build` creates the new state in its own directory from the tables in `snapshot-in`. The state is durable before the
    Raft core sees the snapshot. A crash leaves the old state, the old log and an unreferenced directory.
 2. `RaftLog.reset` truncates or empties the log, sets term, vote and commit index, and names the new directory, all in
    one fsynced write. A crash leaves either the old state and log or the new ones.
-3. The state machine switches to the new state, which is already open. In-flight reads finish on the old state.
+3. The state machine switches to the new state, which is already open. In-flight reads keep using the old state.
 4. The old state is closed and removed. A crash leaves an unreferenced directory.
 
 At startup, `current_state_path` finds the named directory. Once the log and the state are open and known to be
 consistent, `remove_leftovers` removes `snapshot-out` and every unreferenced state.
 
-Disk usage is bounded by the log, the state in use, one incoming snapshot or the state being built from it, and one
-outgoing snapshot.
+An installation needs disk space for the log, the state in use, one incoming snapshot or the state being built from it,
+and any outgoing snapshot.
 """
 
 import re
@@ -44,7 +44,7 @@ _NAMES: Final = re.compile(r"kv(-[0-9]+)?")
 
 
 def current_state_path(root: Path) -> Path:
-    """Return the state directory that the log refers to. Blocks and changes nothing.
+    """Return the state directory that the log refers to, or `kv` if it names none. This call blocks.
 
     Raises `DiskFull`, `DiskFailure`, or `Corruption` if the named directory is missing or the log is unreadable.
     """

@@ -133,7 +133,8 @@ def _decode_effect(revision: int, encoded: bytes) -> Result:
 def read_result(view: View, _: Revisions, command: Command) -> WriteResult:
     """Return a command's original result.
 
-    Raises `OutcomeUnknown` if no result is stored, or if its checksum shows that the request id was reused.
+    Raises `OutcomeUnknown` if no result is stored, or if its checksum shows that the request id was reused. The
+    checksum of a lease grant is not compared.
     """
     record = view.get(result_key(command.client_id, command.sequence))
     if record is None:

@@ -2,18 +2,19 @@
 
 Each node blocks etcd with a guard file, publishes its status (`Standing`), and polls the status of its peers:
 
-1. Among the nodes whose data has all acknowledged writes and matches a quorum, the most up-to-date becomes a
-   *candidate*. It picks a random ballot number and converts its data.
+1. A node becomes a *candidate* if it sees none, and is the most up-to-date responding node whose data has all
+   acknowledged writes and matches a quorum. It picks a random ballot number and converts its data.
 2. Another node then persists a vote (a *pledge*) for that ballot, if the candidate's data has every change in that
-   node's log. A candidate does not pledge.
-3. A candidate with pledges from a quorum, counting itself, bootstraps the cluster. All other nodes join it.
+   node's log. A candidate drops its own ballot before it pledges.
+3. A candidate with pledges from a quorum, counting itself, bootstraps the cluster. The other nodes join it if their
+   data is compatible.
 
 Rules:
 
-- Only pledges count toward the quorum, because a node without one may unblock etcd at any time.
+- A peer counts toward the quorum only if it has pledged, because otherwise it may unblock etcd at any time.
 - A pledge is released only when its candidate responds with neither that ballot nor a cluster. Ballots are never
   reused. So two quorums never coexist, and none loses a member that its candidate has counted.
-- A pledged node neither refuses the migration nor unblocks etcd.
+- While a node is pledged, it keeps etcd blocked, and `decide` does not refuse the migration.
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
@@ -104,7 +105,7 @@ class Agreement:
         return bool(others) and max(others) < self._report.revision
 
     def shown(self, revisions: Iterable[int]) -> Standing:
-        """Return this node's status with the digests at the requested revisions."""
+        """Return this node's status with the digests at those requested revisions that are available."""
         return with_digests(self.standing, self._keys_at, revisions)
 
     def decide(self, replies: Mapping[str, MeetReply], *, is_patient: bool, obstacle: str = "") -> Act | Wait | Join:

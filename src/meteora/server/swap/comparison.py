@@ -1,9 +1,9 @@
 """Comparison of the etcd members' data, so that a corrupt database does not replace good ones. No I/O.
 
-The members compare their users and roles, and their keys at each member's last revision.
+The members compare their users and roles at equal auth revisions, and their keys at each member's last revision.
 
 - If a quorum has the same digest, each member with a different digest is *outvoted*.
-- Any other mismatch is a *tie*, and no member may become the source.
+- A mismatch among the remaining members is a *tie*, and then no member may become the source.
 - A source must be *confirmed*: each member of a quorum has the same keys at the last revision that it shares with the
   source. A compacted revision cannot be compared.
 """
@@ -54,7 +54,7 @@ class Comparison:
         """A description of the first unresolved mismatch, or empty if there is none."""
 
     def is_undisputed(self, report: Report) -> bool:
-        """Return whether a quorum resolves every mismatch, and this member is never in the minority."""
+        """Return whether there is no tie and this member is not outvoted."""
         return not self.tie and report.member_id not in self.outvoted
 
     def confirms(self, source: Report, reports: Iterable[Report]) -> bool:

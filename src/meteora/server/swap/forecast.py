@@ -26,7 +26,7 @@ SPACE_FACTOR: Final = 2
 
 START_SECONDS: Final = 5
 SECONDS_PER_GIGABYTE: Final = 120
-"""Estimated migration downtime: a fixed part for startup and election, and a rate for conversion and one copy."""
+"""Estimated seconds of downtime per GB, for conversion and one copy. `START_SECONDS` adds startup and election."""
 
 _REPLACE: Final = "in etcd, using etcdctl member remove and member add, with an empty directory"
 
@@ -39,10 +39,10 @@ class Forecast:
 
     facts: list[str] = field(default_factory=list)
     obstacles: list[str] = field(default_factory=list)
-    """Migration blockers, each with its fix."""
+    """Descriptions of the migration blockers."""
     unseen: list[str] = field(default_factory=list)
     space_bytes: int = 0
-    """Free space that each member needs."""
+    """Estimated free bytes that each member needs."""
 
 
 async def check_cluster(
@@ -142,7 +142,7 @@ def _compare(forecast: Forecast, surveyed: _Surveyed) -> None:
 
 
 def _stopped_at(revision: int, surveyed: _Surveyed) -> Iterator[Report]:
-    """Yield the reports that the members would produce if they had all stopped at the same entry."""
+    """Yield a report for each member that has `revision`, as if all had stopped there at the same entry."""
     index = min(report.applied_index for report, _ in surveyed)
     for report, survey in surveyed:
         if has_revision(report, revision):

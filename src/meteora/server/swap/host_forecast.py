@@ -20,7 +20,7 @@ from meteora.storage.identity import read_identity
 
 
 def check_host(forecast: Forecast, config: NodeConfig) -> None:
-    """Check one member's directories and certificates, and add the results to `forecast`. Blocks."""
+    """Check one member's directories and certificates, and add the results to `forecast`. This call blocks."""
     root = config.data_directory
     try:
         if not root.exists() and not etcd_trace_of(config, root):

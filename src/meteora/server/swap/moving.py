@@ -57,7 +57,7 @@ LONE_PAUSE_SECONDS: Final = 0.5
 """Seconds between polls while at most one node (usually this one) responds, which may last for days."""
 
 PATIENCE_SECONDS: Final = 2.0
-"""Seconds to wait for all voters before a quorum proceeds without the rest."""
+"""Seconds to wait for all voters before a quorum may proceed, unless `CROSS_CHECK_SECONDS` applies."""
 
 CROSS_CHECK_SECONDS: Final = 20.0
 """Seconds to wait for all voters while this node is ahead of all responding peers. An unresponsive voter may also have
@@ -65,7 +65,7 @@ the last revisions, and reveal corruption in them.
 """
 
 REFUSAL_GRACE_SECONDS: Final = 10.0
-"""Maximum seconds that a node keeps responding after it refuses to migrate, so that its peers detect the cause too."""
+"""Maximum seconds that a node waits after it refuses to migrate, so that its peers can detect the cause too."""
 
 PROGRESS_SECONDS: Final = 5.0
 """Seconds between progress log lines, and before a wait is first logged."""

@@ -17,7 +17,7 @@ from meteora.transport.dialler import Dialler
 from meteora.web import Request, Response, WebApplication, text_response
 
 CHECK_SECONDS: Final = 0.5
-"""Seconds between two checks."""
+"""Seconds to pause between two checks."""
 
 CONNECT_SECONDS: Final = 3.0
 

@@ -26,7 +26,7 @@ def has_log(report: Report) -> bool:
 
 
 def covers(source: Report, other: Report) -> bool:
-    """Return whether the source's data has each change in the other member's log that can be committed."""
+    """Return whether the source's data provably has each committable change in the other member's log."""
     if not has_log(other) or other.applied_index > source.applied_index:
         return False
     last, effective = other.last_change, source.last_effective
@@ -70,14 +70,14 @@ def _has_missed_restore(plain: Report, restored: Report) -> bool:
 
 
 def _are_equal(one: Report, other: Report) -> bool:
-    """Return whether two members have the same data, and no further change in their logs."""
+    """Return whether the reports show that two members have the same data, and no further change in their logs."""
     if any(not each.HasField("digests") or each.last_change != each.last_effective for each in (one, other)):
         return False
     return len({(each.revision, each.digests.keys, each.digests.rest) for each in (one, other)}) == 1
 
 
 def have_other_keys(one: Report, other: Report) -> bool:
-    """Return whether two members stopped at the same revision with different keys."""
+    """Return whether two reports have different key digests at the same last revision."""
     is_comparable = one.HasField("digests") and other.HasField("digests") and one.revision == other.revision
     return is_comparable and one.digests.keys != other.digests.keys
 

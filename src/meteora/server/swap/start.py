@@ -36,7 +36,7 @@ _log = get_logger("swap")
 
 
 class Swap:
-    """The in-place migration of one data directory, if it has one. Methods raise `DataDirectoryError`."""
+    """The in-place migration of one data directory, if it has one. Disk errors raise `DataDirectoryError`."""
 
     def __init__(self, disk: NodeDisk) -> None:
         self._disk = disk
@@ -80,7 +80,7 @@ class Swap:
             self._note = await Move(config, self._disk, self._database, host.dialler).run(host.reception)
 
     def keep_etcd_out(self, config: NodeConfig) -> None:
-        """Set migrated etcd files aside, and prevent etcd from starting in member/ where necessary. Blocks."""
+        """Set migrated etcd files aside, and prevent etcd from starting in member/ if necessary. This call blocks."""
         layout, log = self._directory.lock.layout, config.etcd_log_directory
         self._directory.lock.ensure_held()
         with self._directory_errors():

@@ -1,6 +1,6 @@
 """The status page's alarms: cluster problems as seen by one node.
 
-An alarm is a function that receives a `View` and yields one sentence per problem. To add one, list it in `ALARMS`.
+An alarm is a function that receives a `View` and yields one message per problem. To add one, list it in `ALARMS`.
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -45,7 +45,7 @@ def closed(view: View) -> Iterator[str]:
 
 
 def unreachable_members(view: View) -> Iterator[str]:
-    """Report unreachable members, which reduce fault tolerance."""
+    """Report unreachable members."""
     for member, why in sorted(view.unreachable.items()):
         yield f"Node {member} {why}."
 
@@ -57,7 +57,7 @@ def differing_states(view: View) -> Iterator[str]:
 
 
 def growing_lags(view: View) -> Iterator[str]:
-    """Report members that cannot keep up with the write rate."""
+    """Report members whose lag exceeds `LAG_ENTRIES` and is growing."""
     last = view.samples[-LAG_SAMPLES:]
     if len(last) < LAG_SAMPLES:
         return
@@ -77,7 +77,7 @@ def slow_disk(view: View) -> Iterator[str]:
 
 
 def no_room(view: View) -> Iterator[str]:
-    """Report space alarms, during which all members reject puts."""
+    """Report space alarms, during which ordinary puts are rejected."""
     for alarm in view.node.disk_space.alarms:
         yield f"Puts are refused: {alarm.message}."
 

@@ -1,7 +1,7 @@
 """Key and lease counts for the status page.
 
-The state stores neither count, so the node scans for them on demand, in short reads that interleave with client reads.
-With concurrent writes, a count is therefore approximate.
+The node scans for both counts on demand, in short reads that interleave with client reads. With concurrent writes, a
+count is therefore approximate.
 """
 
 import asyncio
@@ -34,13 +34,13 @@ class Census:
         self._node = node
         self.keys: int | None = None
         self.leases: int | None = None
-        """Each is None until it has first been counted."""
+        """Number of leases. Like `keys`, it is None until first counted."""
         self._counted_index = 0
         self._rests_until = 0.0
         self._counting: asyncio.Task[None] | None = None
 
     async def refresh(self) -> None:
-        """Start a new count if the state has changed and the cooldown has passed. Wait briefly for it."""
+        """Start a count and wait briefly for it, if the state has changed and no count or cooldown is in progress."""
         is_idle = self._counting is None or self._counting.done()
         index = self._node.status().applied_index
         if is_idle and index != self._counted_index and asyncio.get_running_loop().time() >= self._rests_until:

@@ -16,14 +16,14 @@ ANSWER_SECONDS: Final = 1.0
 """Timeout of a status request in seconds. The member responds without contacting other nodes."""
 
 KEPT_SECONDS: Final = 10.0
-"""Seconds that channels stay open after their last use."""
+"""Seconds after the last `ask` before `close_unused` closes the channels."""
 
 
 class PeerStatuses:
     """A client that fetches the members' statuses from their Raft ports."""
 
     def __init__(self, dialler: Dialler, authorization: Callable[[], str]) -> None:
-        """`authorization` returns this node's member credentials, or an empty string if none are needed."""
+        """`authorization` returns this node's member credentials, or an empty string if it has none."""
         self._dialler = dialler
         self._authorization = authorization
         self._channels: dict[str, grpc.aio.Channel] = {}

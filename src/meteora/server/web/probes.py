@@ -1,7 +1,8 @@
 """Probes for orchestrators and load balancers: `/livez`, `/readyz`, `/health`, `/version`.
 
-A node is live if it needs no restart: its event loop runs, its disk responds, and it has not failed. Quorum loss does
-not affect liveness. A node is ready if it also knows a leader and has applied the log up to a confirmed read index.
+A node is live if it needs no restart: its event loop runs, no log write is stuck, and it has not failed. Quorum loss
+does not affect liveness. To be ready, a node must also have applied the log up to a confirmed read index. With etcd's
+named checks, it must not be a learner.
 """
 
 import asyncio
@@ -117,8 +118,8 @@ class Probes:
     async def _health(self, request: Request, ready: dict[str, Check]) -> Response:
         """Serve `/health` like etcd. With `serializable=true`, the check needs no quorum.
 
-        Only this probe fails during a space alarm, so a load balancer that uses `/readyz` still routes the deletes that
-        free space.
+        A space alarm fails this probe unless `exclude=NOSPACE` is given. It does not fail `/readyz`, so a load balancer
+        that uses `/readyz` still routes the deletes that free space.
         """
         checks = self._alive if request.query.get("serializable") == ["true"] else ready
         reasons = [reason for reason in [await check() for check in checks.values()] if reason]

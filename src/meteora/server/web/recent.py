@@ -1,6 +1,6 @@
 """A node's activity over the last few minutes, sampled every two seconds even if the page is not open.
 
-A sample is the difference between two readings of existing counters, so it adds no cost to the request path.
+Rates and latencies come from the differences between two readings of the node's counters.
 """
 
 import time
@@ -30,7 +30,7 @@ class Sample:
     at: float
     """Unix time in seconds."""
     requests: float
-    """Rate of completed requests, including failures, to the methods with `Trait.COUNTED`."""
+    """Rate of requests, including failures, to the methods with `Trait.COUNTED`. A batch counts once per operation."""
     writes: float
     """Rate of writes applied on this node, from the clients of all nodes."""
     request_p50: float | None

@@ -20,7 +20,9 @@ from meteora.transport.outgoing import GrpcTransport
 from meteora.web import WebApplication
 
 IGNORED_BODY_BYTES = 64 << 10
-"""Maximum request body in bytes on `--metrics-address`. Bodies are ignored, but some probes send one."""
+"""Maximum request body in bytes on the metrics port and the migration probes. Bodies are ignored, but some probes send
+one.
+"""
 
 
 def migration_site() -> WebApplication:
@@ -40,7 +42,7 @@ def serve_web(
     transport: GrpcTransport,
     dialler: Dialler,
 ) -> None:
-    """Register all routes on the ports. Closing `parts` stops their background work."""
+    """Register the enabled routes on the ports. Closing `parts` calls `StatusPage.stop`."""
     config, node = member.config, member.node
     if ports.metrics is not None:
         in_the_clear = WebApplication(IGNORED_BODY_BYTES)

@@ -15,7 +15,7 @@ class Budget:
     """The byte budget of one response."""
 
     def __init__(self, buffered_bytes: int, *, is_whole: bool = False) -> None:
-        """Derive the budget from `--max-buffered-bytes`, because the node could not send a larger response."""
+        """Derive the budget from `--max-buffered-bytes`. With `is_whole`, divide it by `UNCHUNKED_DIVISOR`."""
         self._max_bytes = buffered_bytes // UNCHUNKED_DIVISOR if is_whole else buffered_bytes
         self._bytes = 0
 

@@ -3,8 +3,8 @@
 Rules:
 
 - A key changes at most once per revision.
-- A command reads only the state that precedes it. Scans see the database but not the pending batch, so a range command
-  needs its own write.
+- A transaction's comparisons see the state that precedes it.
+- Scans see the database but not the pending batch, so a range command needs its own write.
 - A long-running command writes its history in chunks, to limit memory use (see `meteora.state.keyspace.staging`).
 - Results depend only on the sequence of commands. Caches only save reads.
 """
@@ -44,7 +44,9 @@ from meteora.state.keyspace.records import (
 from meteora.state.keyspace.transaction import Delete, Put, Read, Transaction, taken
 
 LONG_KEYS: Final = 1_000
-"""Key count above which a command is long-running and is applied on a thread. This many keys take a few ms."""
+"""Key count above which a transaction, lease revocation or lease expiry is applied on a thread. This many keys take a
+few ms.
+"""
 
 PAGE_KEYS: Final = 2_000
 """Attached keys looked up per page when a lease is revoked or expires."""
@@ -54,7 +56,7 @@ _new = tuple.__new__
 
 
 class Keyspace:
-    """The writable keyspace of one state. Call `begin`, then change keys, then call `finish`."""
+    """The writable keyspace of one state. The caller must make changes between `begin` and `finish`."""
 
     def __init__(
         self,

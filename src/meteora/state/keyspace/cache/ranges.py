@@ -32,7 +32,9 @@ MAX_BOUNDS_BYTES: Final = 1_024
 """Maximum combined bytes of the two bounds of a range that is added. Longer bounds are not worth the memory."""
 
 JOINED_KEYS: Final = 1_000
-"""Maximum total keys for merging two adjacent cached ranges. A range that grows to twice this size is split."""
+"""Maximum total keys for merging two adjacent cached ranges. A range is split when a put brings it to at least twice
+this size.
+"""
 
 MAX_PARTS: Final = 3_000
 """Maximum length of the pending change list, which has three items per change: 1 to 2 ms of work. The cache is cleared
@@ -40,7 +42,7 @@ if the list grows longer.
 """
 
 MAX_KEYS: Final = 10_000
-"""Approximate limit on the keys in one cache read. A thread reads larger ranges."""
+"""Approximate limit on the keys in a read that spans several cached ranges. Beyond it, the read is a cache miss."""
 
 
 class Run:
@@ -118,7 +120,7 @@ class RangeCache:
         return self._latest_begin + len(self._latest)
 
     def end(self, reading: int, found: Sequence[Run]) -> None:
-        """Finish a database read and cache its ranges, unless the changes since `begin` can't be replayed."""
+        """Finish a database read, and cache its eligible ranges if the changes since `begin` can be replayed."""
         self._readings -= 1
         if found and reading >= self._latest_begin:
             self._catch_up()

@@ -2,9 +2,9 @@
 
 The current batch is not in the database yet, so `LatestVersions` holds its writes. It also caches versions from earlier
 batches, because each put needs the version that it replaces. The cache has two generations. The younger one holds all
-single keys that the current batch uses. When it is full, it replaces the older one.
+single keys that the current batch uses. If it is full at the end of a batch, it replaces the older one.
 
-Scans see only the database, so a command that scans needs its own batch.
+Scans see only the database, so a command that scans must not depend on earlier changes in its batch.
 
 The reader also serves gets from this cache. Without it, a get takes 1.4 times the CPU.
 """
