@@ -4,12 +4,13 @@ Rule: one `WriteBatch` holds everything that its entries change: data, sessions,
 applied index and term. All records are in one column family. After a crash, the database is therefore exactly at its
 applied index, and replaying the log from there gives the same state as without the crash.
 
-The exception is a long-running command, which may affect any number of keys. A thread writes its history in advance
-(see `meteora.state.keyspace.staging`). The event loop keeps running, but applies nothing else.
+The exception is a long-running command, which may affect any number of keys. Its history is written in advance (see
+`meteora.state.keyspace.staging`). `apply_long` does this on a thread, while the event loop keeps running but applies
+nothing else.
 
 See `meteora.state.database` for the threads, and `meteora.state.installation` for how a snapshot replaces the state.
 
-An error raised during apply is never a client error. It indicates a disk fault, an outdated release or a bug, so the
+An error raised during apply is not a client error. It indicates a storage problem, an outdated release or a bug, so the
 node stops. After a storage error or `ReleaseTooOld`, every later `apply` raises the same error.
 """
 
@@ -111,8 +112,8 @@ class StateMachine:
         self.on_lease: Callable[[int, Lease | None], None] = ignore_lease
         """Callback for each lease that a command changes. It receives None if the lease was revoked or expired."""
         self.on_changes: Callable[[Iterator[KeyChange] | Span, int], None] = _ignore
-        """Callback after each write at feature level 2 or later. It receives the key changes (only a `Span` for a
-        long-running command) and the latest revision.
+        """Callback after each batch of entries is written, at feature level 2 or later. It receives the key changes (or
+        their `Span`, for a long-running command) and the latest revision.
         """
         self.on_replaced: Callable[[], None] = lambda: None
         """Called when `adopt` has replaced the state."""
@@ -124,7 +125,7 @@ class StateMachine:
 
     @classmethod
     def open(cls, path: Path) -> Self:
-        """Open or create the state in the directory `path`. Blocks.
+        """Open or create the state in the directory `path`. This call blocks.
 
         Raises `Corruption`, `DiskFull`, `DiskFailure`, or `ReleaseTooOld`.
         """
@@ -168,7 +169,7 @@ class StateMachine:
         await self.database.discard(*old)
 
     def close(self) -> None:
-        """Flush and close the database; blocks."""
+        """Flush and close the database. This call blocks."""
         self.database.close()
 
     def checkpoints(self) -> list[Checkpoint]:
@@ -228,7 +229,7 @@ class StateMachine:
         return self.database.has_long_write
 
     def abandon_long(self) -> None:
-        """Cancel `apply_long`. Afterwards the state can only be closed or replaced."""
+        """Cancel `apply_long`, if pending. After a cancellation, the state can only be closed or replaced."""
         self.database.abandon_long_write()
 
     def _next_run(self, entries: Sequence[Entry], position: int) -> Sequence[Entry]:
@@ -300,7 +301,7 @@ class StateMachine:
             term = entry.term
 
     def _build_long_batch(self, keyspace: KeyspaceStore, entries: Sequence[Entry], throttle: Throttle) -> _BuiltBatch:
-        """Write a long-running entry's history in advance, and return the batch with its other changes. Blocks."""
+        """Stage a long-running entry's history, and return the batch with its other changes. This call blocks."""
         last = self.database.new_batch()
         with self.database.staging(throttle) as stage:
             ahead = StagedBatch(last, self.database.new_batch, stage)

@@ -17,7 +17,7 @@ _PAIR: Final = struct.Struct(">IIQQQq")
 
 
 def checksum_at(view: View, revision: int) -> int:
-    """Return the CRC-32 of all pairs at a revision, which must be readable in the view. Blocks."""
+    """Return a nonzero CRC-32 of all pairs at a revision, which must be readable in the view. This call blocks."""
     checksum = 0
     for key, version, value in Reading(view, Query(FROM_KEY, FROM_KEY, revision)):
         mod_revision, create_revision, count, _, lease, _ = version

@@ -4,8 +4,8 @@ The changes of the compacted revision itself are kept, because a watch may start
 compaction is *full*: it also removes the versions that these changes replaced, so the space of the last delete can be
 freed.
 
-Earlier change records are removed immediately with a range deletion. An incremental sweep removes the rest: deletion
-markers, replaced large values, and the old versions in the changes of the compacted revision. It processes one page per
+Earlier change records are removed immediately with a range deletion. An incremental sweep removes the remaining
+obsolete deletion markers, large values and old versions. Once all legacy keys are converted, it processes one page per
 applied command entry, so all replicas hold the same records at the same index.
 """
 
@@ -32,7 +32,7 @@ from meteora.state.keyspace.records import (
 )
 
 PAGE_RECORDS: Final = 500
-"""Maximum records that the compaction sweep examines per log entry: about 0.5 ms."""
+"""Deletion markers and garbage records per page of the compaction sweep: about 0.5 ms."""
 
 PAGE_CHANGE_RECORDS: Final = 8
 """Maximum change records that the compaction sweep rewrites per log entry: up to 3 ms."""
@@ -61,14 +61,14 @@ def decode_sweep(record: bytes) -> Sweep:
 
 
 def remove_changes(records: Records, batch: Batch, compacted_revision: int) -> None:
-    """Remove the change records that contain only changes before `compacted_revision`."""
+    """Remove the change records before `_first_kept`. They hold only changes before `compacted_revision`."""
     kept = _first_kept(records, compacted_revision)
     if kept != CHANGES:
         batch.delete_range(CHANGES, kept)
 
 
 def _first_kept(records: Records, compacted_revision: int) -> bytes:
-    """Return the key of the last change record that starts at or before the revision, or `CHANGES` if none does."""
+    """Return the key of the last change record that starts at or before (revision, 0), or `CHANGES` if none does."""
     return next(records.scan(CHANGES, changes_key(compacted_revision, 1), backwards=True), (CHANGES, b""))[0]
 
 

@@ -11,13 +11,13 @@ from meteora.state.keyspace.records import decode_deleted, decode_version, delet
 from meteora.state.keyspace.transaction import Compare, Relation, Target, Transaction
 
 MAX_KEYS: Final = 1_000_000
-"""Compared keys (a few seconds of work) after which a transaction may not start another range. A single range is not
-limited.
+"""Compared keys (a few seconds of work) after which a transaction may not start another range, since feature level 3. A
+single range is not limited.
 """
 
 MAX_VALUES_BYTES: Final = 64 << 20
-"""Maximum bytes of large values that a transaction reads for compares and `keeps_value` puts. The largest possible
-value fits twice.
+"""Limit on the bytes of large values that a transaction reads for compares and `keeps_value` puts, since feature level
+3. The largest possible value fits twice.
 """
 
 

@@ -1,4 +1,4 @@
-"""Key counts for ranges, derived from a cached count when that is cheaper than a full scan.
+"""Key counts for ranges, derived from a cached count when that is likely to be cheaper than a full scan.
 
 Each page of a list reports the number of remaining keys, and clients list or count the same ranges repeatedly. A count
 can be derived in two ways: from an earlier start key at the same revision, by subtracting the keys in between, or from
@@ -78,7 +78,7 @@ class Counts:
             return 0 if known is None or known.revision < revisions.compacted else self._counts[known]
 
     def add(self, revisions: Revisions, wanted: RangeAt, count: int) -> None:
-        """Cache the number of keys in a range."""
+        """Cache a range's key count, unless its bounds are too long or the latest revision is the compacted one."""
         # While another store is being copied, keys are added without a new revision.
         if len(wanted.key) + len(wanted.end) > MAX_BOUNDS_BYTES or revisions.latest == revisions.compacted:
             return

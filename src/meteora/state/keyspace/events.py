@@ -1,8 +1,7 @@
 """Watch events: keyspace changes in the form that watchers receive.
 
-Events come either from the write that was just applied or from the stored change records, which hold the same data.
-Lagging watchers share each page of history that is read. A watcher on a few unchanged keys needs no page: see
-`skip_quiet`.
+Events come either from recent writes in memory or from the stored change records. Lagging watchers can share a page of
+history. A watcher on a few unchanged keys may need no page: see `skip_quiet`.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -30,7 +29,7 @@ from meteora.state.keyspace.transaction import FROM_KEY
 from meteora.state.records import is_fully_compacted
 
 PAGE_CHANGES: Final = 10_000
-"""Changes scanned per history page: about 10 ms. A page always ends at a revision boundary."""
+"""Soft limit on the changes scanned per history page: about 10 ms. A page ends at a revision boundary."""
 
 PAGE_BYTES: Final = 4 << 20
 """Soft limit on the bytes of encoded events per page. It is meant to exceed the volume of writes that arrive while a
@@ -53,7 +52,7 @@ JOINED_BYTES: Final = 256 << 10
 
 REST_CHANGES: Final = 1_000
 REST_BYTES: Final = 2 << 20
-"""Limits on the history that is read on the event loop, in changes and in bytes: a few milliseconds of work."""
+"""Thresholds at which `read_rest` stops reading history on the event loop: a few milliseconds of work."""
 
 QUIET_KEYS: Final = 64
 """Number of keys or deletion markers at which a range is too large for `skip_quiet`."""
@@ -177,7 +176,7 @@ def _pair(values: Values, key: bytes, record: bytes) -> KeyValue:
 
 
 def skip_quiet(view: View, revisions: Revisions, step: Callable[[], None], *, starts: Mapping[Selection, int]) -> Page:
-    """Return an empty page that advances each selection past revisions that did not change its keys."""
+    """Return an empty page that, where possible, advances selections past revisions that did not change their keys."""
     next_revisions: dict[Selection, int] = {}
     for selection, start in starts.items():
         # A sweep removes the deletion markers up to the compacted revision.
@@ -204,7 +203,10 @@ def _quiet_until(view: View, selection: Selection, start: int, latest: int) -> i
 def read_page(
     view: View, revisions: Revisions, step: Callable[[], None], *, starts: Mapping[Selection, int], max_bytes: int
 ) -> Page:
-    """Read a page of history, starting each selection at its own revision. Blocks; calls `step` periodically."""
+    """Read a page of history, starting each selection at its own revision.
+
+    This call blocks. It calls `step` periodically.
+    """
     changes = changes_since(view, _first(revisions, starts), revisions)
     return _page(view, revisions, starts, changes, step=step, max_bytes=max_bytes)
 

@@ -36,7 +36,7 @@ class History:
         self._span: Span | None = None
 
     def begin(self, batch: Batch, *, is_long: bool) -> None:
-        """Direct subsequent records to `batch`. With `is_long`, the changes are not kept in memory."""
+        """Direct subsequent records to `batch`. With `is_long`, the changes are not added to `recorded`."""
         self._batch = batch
         self._is_long = is_long
 

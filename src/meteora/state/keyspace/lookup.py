@@ -1,6 +1,6 @@
 """The fast path for reading the current values of many single keys consistently.
 
-It runs on a thread while the state machine writes.
+It can run on a thread while the state machine writes.
 """
 
 from collections.abc import Sequence

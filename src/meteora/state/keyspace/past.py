@@ -1,4 +1,4 @@
-"""Listings of key changes, newest first. The functions block, so run them on a thread.
+"""Listings of key changes, newest first. Reading a listing blocks, so the caller should use a thread.
 
 A listing ends at the compacted revision, so a compaction between two pages shortens it but leaves no gap.
 """

@@ -1,6 +1,7 @@
-"""An index that finds the ranges containing a key, at a cost that barely grows with the number of ranges.
+"""An index that finds the ranges containing a key without testing every range.
 
-- Single keys and prefix ranges are in dictionaries. A search costs one lookup per distinct prefix length.
+- Single keys are in a dictionary. So are prefix ranges, for up to `MAX_PREFIX_LENGTHS` distinct prefix lengths. A
+  search costs one lookup per length.
 - Other ranges are in a treap, a randomized search tree, ordered by range start. Each node stores the highest range end
   in its subtree, so a search skips subtrees that end before the key.
 
@@ -75,7 +76,7 @@ class RangeIndex(Generic[T]):
 
 
 def prefix_of(key: bytes, end: bytes) -> bytes | None:
-    """Return the prefix that a range covers exactly, or None if it is not a prefix range."""
+    """Return the prefix that a range covers exactly, or None if it is not recognized as a prefix range."""
     if end == FROM_KEY:
         return b"" if key == FROM_KEY else None
     # A prefix range ends at the prefix with trailing 0xff bytes removed and the last byte incremented.

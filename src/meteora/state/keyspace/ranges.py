@@ -43,9 +43,9 @@ JOINED_PAIRS: Final = 1_000
 """Number of cached pairs joined at a time."""
 
 MAX_CACHED_BYTES: Final = 1 << 20
-"""Maximum bytes that one range read adds to the cache. It also limits responses from cached pairs if the range has over
-`BRIEF_PAIRS` keys. A thread builds larger responses one at a time, because building them all at once would fill memory
-faster than clients read.
+"""Maximum bytes of encoded pairs that one range read adds to the cache. It also limits responses from cached pairs if
+the range has over `BRIEF_PAIRS` keys. A thread builds larger responses one at a time, because building them all at once
+would fill memory faster than clients read.
 """
 
 
@@ -131,7 +131,7 @@ class Chunk(NamedTuple):
 
 
 def range_chunk(query: Query, sent: int, view: QueryView, revisions: Revisions) -> Chunk:
-    """Return about `PART_BYTES` of a range in key order. `sent` is the number of keys in earlier chunks."""
+    """Return the next chunk of a range in key order. `sent` is the number of keys in earlier chunks."""
     revision = query.revision or revisions.latest
     now = query._replace(revision=0) if revision == revisions.latest else query
     reading = _reading(now, view, revisions)
@@ -256,7 +256,7 @@ def _read(query: Query, reading: Reading, view: QueryView, budget: Budget) -> It
 
 
 def _encoded(view: QueryView, page: list[Found], keys_only: bool) -> Iterator[list[bytes]]:
-    """Encode a page of keys in chunks that each hold about `VALUES_BYTES` of large values."""
+    """Encode a page of keys in chunks. A chunk ends once it holds `VALUES_BYTES` of large values."""
     if keys_only:
         yield [encode_pair(key, record, b"") for key, record in page]
         return

@@ -1,16 +1,16 @@
-"""The reader, which serves each keyspace read by the cheapest path possible.
+"""The reader, which serves keyspace reads from the caches or on a thread.
 
 A read is either a single-key lookup or a query, which is a function of a view and its revisions. The reader may run a
-query several times, so a query must be safe to repeat. The paths are:
+query several times, so a query must be safe to repeat. The paths, cheapest first, are:
 
 1. On the event loop, from the caches. `CachedView` aborts the attempt on a cache miss.
-2. On the shared read thread, with a work limit of `BRIEF_STEPS`. Ranges read here may be cached, and the queued queries
-   then retry the caches.
-3. On the long-read thread, throttled. The other paths never wait for this thread. Identical range reads that were
+2. On the shared read thread, where queries have a work limit of `BRIEF_STEPS`. Ranges read here may be cached, and the
+   queued queries then retry the caches.
+3. On the long-read thread, throttled. The other paths do not queue behind this thread. Identical range reads that were
    already queued may share the response.
 
-Single-key lookups use only the first two paths, and the thread looks them up in batches. Both threads schedule clients
-fairly.
+Single-key lookups use only the first two paths, and the thread looks them up in batches. `Reader.answer` queues reads
+fairly across clients.
 """
 
 import sys
@@ -33,10 +33,10 @@ from meteora.storage.rocks import Rocks
 from meteora.storage.throttle import Abandoned
 
 CACHED_READS_PER_ITERATION: Final = 4_096
-"""Maximum reads that one `Reader.answer` call serves from the caches. The rest go to a thread."""
+"""Maximum reads that one `Reader.answer` call serves from the caches."""
 
 CACHED_READ_SLICE_SECONDS = 0.005
-"""Seconds after which the remaining reads wait for the next event loop iteration."""
+"""Soft limit in seconds on serving a batch of queries from the caches before yielding to the event loop."""
 
 BRIEF_STEPS: Final = 2_000
 """Work limit for a batch of queries on the shared thread, in `DiskView` steps (about one per record): a few
@@ -124,7 +124,7 @@ class Reader:
         self._cached: CachedView
         self._counts = Counts()
         self.ranges = RangeCache()
-        """The range cache. The state machine reports each write to it."""
+        """The range cache. `KeyspaceStore.report_changes` keeps it up to date."""
         self.revisions: Revisions | None = None
         """The revisions that the caches reflect. None below feature level 2, and during a long write."""
         self.running: dict[PendingRead, None] = {}
@@ -142,7 +142,7 @@ class Reader:
     def answer(self, reads: list[PendingRead], at_once: int, spawn: Spawn) -> list[PendingRead]:
         """Serve reads now or from tasks that `spawn` starts. Return the reads deferred to the next loop iteration.
 
-        A thread gets up to `at_once` reads at a time. Any error other than a `RequestError` fails the task.
+        The shared thread gets up to `at_once` reads at a time. An unexpected error on a thread fails the task.
         """
         keys: list[PendingRead] = []
         queries: list[PendingRead] = []
@@ -310,7 +310,7 @@ def _run(
     take_steps: Callable[[int], None],
     runs: list[Run] | None,
 ) -> list[Any]:
-    """Return each query's result or error, stopping before the one that exceeds the work limit. Blocks."""
+    """Return each query's result or error, stopping before the one that exceeds the work limit. This call blocks."""
     outcomes: list[Any] = []
     try:
         with viewed(rocks) as (records, revisions):

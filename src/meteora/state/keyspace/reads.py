@@ -1,13 +1,13 @@
 """Keyspace reads at the latest revision or at any revision that is not compacted.
 
-A read uses one database view, so its results are consistent with each other and with the revision that it reports.
-Database reads block, so run them on a throttled thread.
+A read uses one view, so its results are consistent with each other and with the revision that it reports. Database
+reads block, so the caller should run large ones on a thread.
 
 Historical reads rely on each change holding the version that it replaced. If few changes follow the requested revision,
-a range read undoes them. Otherwise it walks back from each key's latest version, `SKIPPED_VERSIONS` at a time where
-possible. For a key that was deleted or recreated, the walk starts at the first deletion marker after the requested
-revision. A range may have many irrelevant markers, so the read also undoes one more change for each marker that it
-skips, and uses whichever method finishes first.
+a range read undoes them. Otherwise it walks back from each key's latest version, about `SKIPPED_VERSIONS` at a time
+where possible. For a key that was deleted or recreated, the walk starts at the first deletion marker after the
+requested revision. A range may have many irrelevant markers, so each skipped marker allows the read to undo one more
+change. The read uses whichever method finishes first.
 """
 
 import sys
@@ -50,7 +50,7 @@ from meteora.state.keyspace.transaction import is_in_range
 _new = tuple.__new__
 
 PAGE_KEYS: Final = 256
-"""Keys or deletion markers read per page. Reading a page holds the GIL."""
+"""Keys per page of a range read. Reading a page holds the GIL."""
 
 UNDONE_CHANGES: Final = 1_000
 """Soft limit on the later changes that a historical range read undoes up front. A few changes often occur between a
@@ -132,7 +132,8 @@ _RANKS_AT: Final = {
 class Reading:
     """A range read at `query.revision`, which must be readable in the view.
 
-    Keys in `changed_later` are read at the preceding revision. Iterate only once. The attributes are valid afterwards.
+    If that revision is not 0, keys in `changed_later` are read at the preceding revision. The caller must iterate only
+    once. The attributes are valid afterwards.
     """
 
     def __init__(
@@ -142,7 +143,7 @@ class Reading:
         changed_later: Container[bytes] = frozenset(),
         count_all: Callable[[], int] | None = None,
     ) -> None:
-        """Prepare the read. `count_all`, if given, computes `count` more cheaply than a full scan."""
+        """Prepare the read. `count_all`, if given, returns the range's key count, possibly from a cache."""
         self._view = view
         self._query = query
         self._changed_later = changed_later
@@ -265,7 +266,7 @@ def versions(
 ) -> Iterator[Found]:
     """Yield the keys of a range in ascending order with their version records at a revision (0: latest).
 
-    Keys in `changed_later` are read at the preceding revision.
+    If `revision` is not 0, keys in `changed_later` are read at the preceding revision.
     """
     for page in pages_of(view, key, end, revision, changed_later):
         yield from page

@@ -60,7 +60,7 @@ history twice: as the new and as the old version.
 """
 
 SKIPPED_VERSIONS: Final = 64
-"""Versions that a historical read can skip in one step. A power of two."""
+"""Interval between the version numbers that `Version.skip` points to. A power of two."""
 
 MAX_CHANGES_BYTES: Final = 32 * 1024
 """Soft limit on the bytes per change record, because historical reads load whole records."""
@@ -106,7 +106,9 @@ class Version(NamedTuple):
     version: int
     """The version number since the key was last created, starting at 1."""
     skip: int
-    """The mod revision of the latest older version whose number is a multiple of `SKIPPED_VERSIONS`; 0 if none is."""
+    """The mod revision of the latest older version whose number is a multiple of `SKIPPED_VERSIONS`, or 0 if none is
+    known.
+    """
     lease: int
     """The id of the lease that the key is attached to, or 0 if none."""
     apart_bytes: int = 0
@@ -386,7 +388,7 @@ def decode_changes_key(record_key: bytes) -> tuple[int, int]:
 
 
 def check_record(record_key: bytes, record: bytes) -> bool:
-    """Return whether this is a keyspace record. Raises `Corruption` if it is one but is malformed."""
+    """Return whether this is a keyspace record. Raises `Corruption` if it is one but fails a basic format check."""
     match record_key[:1]:
         case b"v":
             decode_version(record)

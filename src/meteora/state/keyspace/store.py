@@ -94,9 +94,9 @@ class HistorySize(NamedTuple):
     recorded_bytes: int
     """Bytes of all changes ever recorded."""
     kept_bytes: int
-    """Bytes of the changes since the compacted revision."""
+    """Approximate bytes of the changes since the compacted revision."""
     removed_bytes: int = 0
-    """Bytes of the compacted changes."""
+    """Approximate bytes of the compacted changes."""
 
 
 Result = Effect | Refusal | Grant | None
@@ -106,12 +106,12 @@ between releases.
 
 
 class KeyspaceStore:
-    """The keyspace on a database. Call `begin`, then `apply` for each command, then `end`."""
+    """The keyspace on a database. The caller must call `begin`, apply the commands, and then call `end`."""
 
     def __init__(
         self, records: Database, revisions: Revisions, next_unconverted: bytes | None, sweep: Sweep | None, level: int
     ) -> None:
-        """Use `load` or `create`."""
+        """Initialize the store. Callers should use `load` or `create` instead."""
         self._records = records
         self._unconverted = None if next_unconverted is None else Unconverted(records, next_unconverted)
         self._sweep = sweep
@@ -222,7 +222,7 @@ class KeyspaceStore:
         )
 
     def _unknown_keys(self, commands: Iterable[Command]) -> list[bytes]:
-        """Return the single keys that these commands use, except the cached keys of plain puts."""
+        """Return the single keys to prefetch for these commands. Cached keys of plain puts are omitted."""
         recent, plain = self.keyspace.versions.recent, CommandKind.PUT
         reach = Reach()
         keys = reach.keys

@@ -142,7 +142,9 @@ class Reach:
         """Ranges that may be compared or deleted."""
         self.deleted_ranges: list[tuple[bytes, bytes]] = []
         self.read_values: list[bytes] = []
-        """Keys whose stored values, of any size, may be read for `keeps_value` or an ordering compare."""
+        """The `key` of each `keeps_value` put and each less-than or greater-than value compare. Their stored values, of
+        any size, may be read.
+        """
         self.has_puts = False
         self.has_counts = False
         self.has_last_changes = False

@@ -1,4 +1,4 @@
-"""Undo plans, which restore keys to an earlier state. Planning blocks, so run it on a thread.
+"""Undo plans, which restore keys to an earlier state. Planning blocks, so the caller should use a thread.
 
 An undo is one transaction. Its compares verify that none of its keys was put or deleted since the plan was made.
 
@@ -170,7 +170,7 @@ def _has_changed(view: View, key: bytes, mod_revision: int, after: int, until: i
 
 
 def conflicts(steps: Iterable[Step], planned_at: int, view: View, revisions: Revisions) -> list[bytes]:
-    """Return the keys that a plan would change but that were modified since it was made."""
+    """Return the keys that a plan would change but that are known to have been modified since it was made."""
     found = []
     for step in steps:
         if not step.is_skipped:
@@ -184,7 +184,7 @@ def conflicts(steps: Iterable[Step], planned_at: int, view: View, revisions: Rev
 
 
 def transaction_of(steps: Iterable[Step], planned_at: int, view: View) -> Transaction:
-    """Return the transaction that executes a plan if none of its keys has changed."""
+    """Return a transaction that executes a plan only if none of the keys that it restores has changed."""
     taken = [step for step in steps if not step.is_skipped]
     compares = (is_unchanged(step, planned_at) for step in taken)
     changes = (Put(key, value_of(view, key, earlier)) if earlier else Delete(key) for key, _, earlier, _ in taken)
@@ -192,7 +192,7 @@ def transaction_of(steps: Iterable[Step], planned_at: int, view: View) -> Transa
 
 
 def is_unchanged(step: Step, planned_at: int) -> Compare:
-    """Return a compare that holds if the key was neither put nor deleted since the plan was made."""
+    """Return a compare that fails if the key was put or deleted since the plan was made."""
     if step.mod_revision:
         return Compare(Target.MOD_REVISION, Relation.EQUAL, step.key, number=step.mod_revision)
     # A key that is still absent may have been created and deleted again.

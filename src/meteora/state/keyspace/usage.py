@@ -41,7 +41,7 @@ class Usage:
         self.keys = self.size_bytes = self.history_bytes = 0
 
     def count_page(self, view: View, revisions: Revisions, step: Callable[[], None]) -> bool:
-        """Count the next page of records, and return whether any remain. Blocks, so run it on a thread.
+        """Count the next page of records, and return whether any remain. This call blocks.
 
         The history is counted first. Keys follow in order, so a row is usually complete before it can be evicted.
         """

@@ -12,7 +12,9 @@ from meteora.state.keyspace.reads import View, undo
 from meteora.state.keyspace.records import LATEST, inline_value, is_inline
 
 SMALL_KEYS: Final = 256
-"""Maximum keys of a range that may be cached whole even if a request needs only part of it."""
+"""Maximum keys of a range that is cached whole for a request that needs only part of it. For requests that sort or
+filter, `SORTED_KEYS` applies instead.
+"""
 
 SORTED_KEYS: Final = 1_000
 """The `SMALL_KEYS` limit for a request that sorts or filters, and therefore reads all keys anyway. The event loop may
@@ -170,7 +172,7 @@ class DiskView:
         self.counts = counts
         self.take_steps = take_steps
         self.runs = runs
-        """Output list for the ranges to cache, or None if caching is disabled."""
+        """Output list for the ranges to cache, or None if this view does not collect any."""
 
     def lease_prefix(self, lease: int) -> bytes | None:  # noqa: ARG002
         """Return the empty prefix, which matches every key. The database does not store lease prefixes."""

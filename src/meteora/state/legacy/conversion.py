@@ -37,7 +37,7 @@ FIRST_REVISION: Final = 1
 """The create revision of all keys that predate revisions."""
 
 PAGE_KEYS: Final = 200
-"""Keys converted per write. A page blocks the event loop for about 0.3 ms."""
+"""Maximum keys converted per page: about 0.3 ms with small values."""
 
 _END: Final = bytes([UNCONVERTED[0] + 1])
 _FIRST: Final = encode_revision(FIRST_REVISION)
