@@ -140,7 +140,7 @@ def frame_bytes(header: bytes, limit_bytes: int) -> int:
     """Return the length of the frame that begins with `header`. Raises `Malformed` if it is above the limit."""
     length = _FRAME.unpack_from(header, _CHECKSUM.size)[0] if len(header) >= HEADER_BYTES else limit_bytes
     if HEADER_BYTES + length > limit_bytes:
-        raise Malformed(f"a frame of {length} bytes is longer than its segment")
+        raise Malformed(f"a frame of {length} bytes extends past the end of its segment")
     return int(HEADER_BYTES + length)
 
 

@@ -456,5 +456,5 @@ def _runs_after(base: Base, runs: Sequence[tuple[int, int]]) -> Sequence[tuple[i
 
 def _abandoned(path: Path, cause: BaseException) -> DiskFailure:
     return DiskFailure(
-        f"{path}: an append was abandoned ({cause!r}): the on-disk state is unknown until the log is reopened."
+        f"{path}: a write was abandoned ({cause!r}): the on-disk state is unknown until the log is reopened."
     )
