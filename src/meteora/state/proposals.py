@@ -21,7 +21,7 @@ from meteora.state.keyspace.transaction import Reach, Transaction, decode, may_c
 from meteora.state.users import Change
 
 MAX_PROPOSAL_BYTES: Final = 1 + COMMAND_OVERHEAD_BYTES + MAX_KEY_BYTES + HIGHEST_MAX_REQUEST_BYTES
-"""Upper bound in bytes on the writes that members accept. A much larger entry could not be replicated."""
+"""Maximum bytes in a forwarded batch. A much larger entry could not be replicated."""
 
 
 _VALUE_DECODERS: Final[Mapping[CommandKind, Callable[[bytes], object]]] = {
@@ -57,7 +57,7 @@ def refusal_of(batch: bytes, level: int) -> str:
 
 
 def _ensure_applicable(command: Command, level: int) -> None:
-    """Raise `Corruption` unless a follower may propose this command at this feature level."""
+    """Raise `Corruption` unless a follower may propose this command at this level. Not for puts or deletes."""
     if command.kind in _VALUE_DECODERS and level >= LEVEL_OF_REVISIONS:
         decoded = _VALUE_DECODERS[command.kind](command.value)
         if isinstance(decoded, Transaction):

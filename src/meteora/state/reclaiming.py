@@ -18,13 +18,13 @@ KeyRange = tuple[bytes, bytes]
 """A key range as (start, end)."""
 
 DELETION_BYTES: Final = 40
-"""History overhead in bytes per deleted key, excluding the old version and the copies of the key."""
+"""Estimated history overhead in bytes per deleted key, excluding the old version and the copies of the key."""
 
 
 def ranges_to_compact(tables: Sequence[Table], first_key: bytes = b"") -> Iterator[KeyRange]:
-    """Yield the key ranges that may hold obsolete records, one per table in the bottommost level.
+    """Yield the key ranges that may hold obsolete records, split at the tables of the bottommost level.
 
-    This keeps each compaction short, so a shutdown does not have to wait for all of them.
+    Splitting shortens each compaction, and a shutdown does not have to wait for all of them.
     """
     lowest = max((table.level for table in tables), default=0)
     waiting = [table for table in tables if table.deletions or table.level < lowest or not table.level]
@@ -44,7 +44,7 @@ def compaction_space_bytes(tables: Sequence[Table], base_level: int) -> int:
 
 
 def live_data_fit(rocks: Rocks, limit_bytes: float, step: Callable[[], None]) -> bool:
-    """Estimate whether the live records fit in `limit_bytes` uncompressed. Blocks.
+    """Estimate whether the live records fit in `limit_bytes` uncompressed. This call blocks.
 
     Deletion markers and replaced large values are not counted.
     """
@@ -59,7 +59,7 @@ def live_data_fit(rocks: Rocks, limit_bytes: float, step: Callable[[], None]) ->
 
 
 def deletion_fits(view: View, ranges: Iterable[KeyRange], limit_bytes: int) -> bool:
-    """Return whether the uncompressed history for deleting these ranges fits in `limit_bytes`. Blocks."""
+    """Estimate whether the uncompressed history for deleting these ranges fits the limit. This call blocks."""
     covered = Covered()
     for key, record in chain.from_iterable(view.scan(*part) for each in ranges for part in covered.add(*each)):
         limit_bytes -= 2 * len(key) + len(record) + DELETION_BYTES

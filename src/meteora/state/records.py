@@ -4,7 +4,7 @@
 "s" client id  ->  the client's session
 "t" client id, sequence  ->  the result of a write (see `meteora.state.kept_results`)
 "u" ...        ->  users, roles and tokens (see `meteora.state.users`)
-"m" name       ->  applied index, membership, rolling hash, sessions, feature level, alarms, revision timestamps
+"m" name       ->  metadata, such as the applied index, membership, rolling hash, feature level and alarms
 others         ->  keys with revisions (see `meteora.state.keyspace.records`), in place of "k"
 """
 

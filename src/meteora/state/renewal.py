@@ -3,10 +3,10 @@
 Other clusters may have continued from the same data, and clients remember their revisions and fencing tokens, which
 must never be reused. The data has no trace of those timelines, so the wall clock orders them: by default, each starts
 at a revision derived from the current time. Clients also send revisions back, and some lose precision on large numbers,
-so revisions stay below 15 digits if the data allows it.
+so the default stays below 15 digits if the data allows it.
 
 This assumes that clocks are correct and that a cluster averages less than half of `revisions_per_second`. Then no
-timeline overtakes the clock, regardless of the order in which backups are restored.
+timeline that starts at the clock overtakes it, regardless of the order in which backups are restored.
 """
 
 import secrets

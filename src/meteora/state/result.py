@@ -39,10 +39,10 @@ class WriteResult(NamedTuple):
     revision: int = 0
     """The keyspace revision after the write, or 0 below feature level 2."""
     effect: Result = None
-    """The effect of the command, or the reason why it was rejected."""
+    """The effect of the command, the reason why it was rejected, or None if neither is reported."""
     replaced: list[bytes | None] | None = None
     """`Keyspace.replaced` of a just-applied `TRANSACTION`, or of a put without `keeps_result`. It saves a history read.
-    Empty for a `DELETE` of a missing key, and None in all other cases.
+    Empty for a `DELETE` of a missing key. None for other or rejected commands, and below feature level 2.
     """
     command_value: bytes | None = None
     """The value of a just-applied keyspace command with `keeps_result`, else None. Used to detect a request id reused

@@ -31,7 +31,7 @@ T = TypeVar("T")
 
 
 class Everything(Iterator[tuple[bytes, bytes]]):
-    """A consistent scan of the state records, except those staged by an unfinished long-running command."""
+    """A consistent scan of the state records, except history staged beyond the latest revision."""
 
     def __init__(self, database: Rocks, lower: bytes = b"", upper: bytes = END) -> None:
         """Scan the records with lower <= key < upper."""

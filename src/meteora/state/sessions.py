@@ -1,4 +1,4 @@
-"""Client sessions, which make retries safe: the state machine applies at most one attempt of each write.
+"""Client sessions, which make retries safe: a write with a request id is applied at most once.
 
 A client numbers its writes, and its session tracks which sequence numbers were applied. The rules, by priority:
 
@@ -7,7 +7,7 @@ A client numbers its writes, and its session tracks which sequence numbers were 
 3. Report EXPIRED if the session no longer knows: the write is skipped, and may or may not have been applied earlier.
 
 Each write carries the lowest sequence number that the client may still retry. The session forgets lower numbers, which
-are EXPIRED from then on. Only a stray duplicate can carry one, and no caller waits for its response. The size and the
+are EXPIRED from then on. The client no longer waits for those writes. The size and the
 number of sessions are bounded, and writes evicted by these limits are also EXPIRED.
 
 Once any session has been evicted, a client without a session may be an evicted one, so its retries are EXPIRED. Its
@@ -29,7 +29,7 @@ from meteora.state.kept_results import MAX_RESULTS, KeptResults
 from meteora.state.result import Outcome
 
 MAX_SESSIONS: Final = 100_000
-"""Maximum number of sessions, at about 220 bytes each. A new session evicts the least recently used one."""
+"""Maximum number of sessions, at about 220 bytes each. At the limit, a new one evicts the least recently used."""
 
 MAX_WINDOW: Final = 16_384
 """Maximum distance between a session's newest write and its oldest unfinished one. At one bit each, 2 KiB.
@@ -132,7 +132,7 @@ class Changes(NamedTuple):
 
 
 class Sessions:
-    """The sessions of all clients, in the order of their last use."""
+    """The client sessions, in the order of their last use."""
 
     def __init__(
         self,
@@ -188,7 +188,7 @@ class Sessions:
                     return
 
     def take_changes(self) -> Changes:
-        """Return the sessions changed since the last call, each once. Call `results.take_changes` afterwards."""
+        """Return the session changes since the last call. The caller must then call `results.take_changes`."""
         self._forget_finished()
         records = [(client_id, session.encode()) for client_id, session in self._touched.items()]
         changes = _new(Changes, (list(self._dropped), records, self._ever_dropped))

@@ -3,8 +3,8 @@
 Data, sessions, membership and applied index share one column family, so one scan yields the state at the applied index
 that the scan itself reads.
 
-Temporary disk usage: a snapshot takes as much space as the state. During the scan, RocksDB also cannot delete tables
-that compactions replace, which costs at most the size of the state again, plus new writes. A state built from a
+Temporary disk usage: a snapshot takes about as much space as the state. During the scan, RocksDB also cannot delete
+tables that compactions replace, which costs at most the size of the state again, plus new writes. A state built from a
 snapshot reuses the snapshot's tables.
 """
 
@@ -55,7 +55,7 @@ def write_snapshot(
 def build_state(
     throttle: Throttle, snapshot: Path, manifest: Manifest, target: Path, new_database: Callable[[Path], Rocks]
 ) -> State:
-    """Build a durable database in `target` from the directory `snapshot`, then remove the snapshot. Blocks.
+    """Build a durable database in `target` from `snapshot`, then remove the snapshot. This call blocks.
 
     Raises `SnapshotDamaged` for an invalid snapshot, `ReleaseTooOld`, `Abandoned`, `DiskFull` or `DiskFailure`. If
     loading the snapshot fails, `target` is removed, and the snapshot keeps only the tables that were not yet ingested.

@@ -29,7 +29,7 @@ MARKS: Final = b"mtime"
 MARKS_END: Final = b"mtimf"
 
 AGE_SHARE: Final = 512
-"""Precision of downsampling: one pass delays a revision's timestamp by at most its age divided by this."""
+"""Precision of downsampling: a time bucket spans at most a timestamp's age divided by this, but at least 1 ms."""
 
 THINNING_MS: Final = 1_000_000
 """Milliseconds of cluster uptime between downsampling passes. Each pass takes a few milliseconds."""
@@ -142,7 +142,7 @@ class Timeline:
         """Return the Unix time of each mark in milliseconds, in ascending order even if a wall clock has jumped.
 
         The offset of Unix time from running time can only grow, by the cluster's downtime. A mark whose offset is below
-        an earlier mark's or above the last reading's came from a wrong clock, so its offset is clamped.
+        an earlier mark's or above the last reading's indicates a wrong clock, so its offset is clamped.
         """
         if self._unix_times is None:
             last_lead = self.clocks.unix_ms - self.clocks.running_ms

@@ -11,7 +11,7 @@ deterministic, because it involves no validation rules, clocks or randomness.
 
 Invariants:
 
-- Every change increments the revision, unless it affects only tokens.
+- Every applied change increments the revision, unless it affects only tokens.
 - Tokens are stored as digests, so neither the database nor the log contains one.
 - Deleting a user or changing their password revokes their tokens, and disabling authentication revokes all tokens. This
   happens at apply time, because a token may be issued after the change was proposed.
@@ -33,7 +33,7 @@ ROOT: Final = "root"
 """The name of the superuser and of the role with all permissions."""
 
 MAX_NAME_CHARACTERS: Final = 128
-"""Maximum characters in the name of a new user or role, and in a login name."""
+"""Maximum characters in a login name, and in the name of a user or role added through the API."""
 
 SECRET_BYTES: Final = 32
 """Bytes of the secret that members use to authenticate each other."""

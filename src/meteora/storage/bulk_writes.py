@@ -19,7 +19,7 @@ Write = tuple[bytes, bytes | None]
 
 
 def write_all(database: Rocks, writes: Iterable[Write]) -> None:
-    """Apply the writes in order, in batches of about 1 MiB. Blocks. Raises `DiskFull` or `DiskFailure`."""
+    """Apply the writes in order, in batches of about 1 MiB. This call blocks. Raises `DiskFull` or `DiskFailure`."""
     batch = WriteBatch()
     for key, record in writes:
         if record is None:

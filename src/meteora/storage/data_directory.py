@@ -1,15 +1,15 @@
 """A node's locked store, and updates to its identity and markers. `meteora.storage.layout` lists the files.
 
     identity-in-state           the instance id, as a decimal line, once the state on disk names that instance
-    catching-up                 marks a new member that has never caught up with its cluster. The file is empty,
+    catching-up                 marks a new or unconfirmed member that must still catch up. The file is empty,
                                 or holds the role of the member that the node is about to replace (voter or replica),
                                 or lists the unconfirmed members of its state: one line "witness INSTANCE_ID" each,
                                 with the id in 16 hex digits
 
 A crash may lose `promises` and `identity-in-state`. `identity` and `catching-up` are written by an atomic, fsynced
-rename, and the directory can be opened after a crash between any two changes:
+rename. For crash safety:
 
-- `identity` is created first and removed last. Without it, raft/ and kv/ are not treated as this node's data.
+- `identity` is removed after raft/ and kv/. Without it, they are not treated as this node's data.
 - A removed-* or damaged-* directory without `identity` is incomplete. The next attempt to set state aside reuses it.
 """
 
@@ -132,7 +132,7 @@ class DataDirectory:
     def former(self) -> Identity | None:
         """The identity of the state most recently set aside, or None if there is no such state.
 
-        It has `removed` set, unless the state was set aside as corrupt. Raises `DataDirectoryError` if unreadable.
+        It has `removed` set, unless the state was set aside as corrupt. May raise `DataDirectoryError`.
         """
         asides = [*self._asides(_REMOVED), *self._asides(_DAMAGED)]
         last = max(asides, key=lambda path: (path.name.partition("-")[2], path.name), default=None)
@@ -190,7 +190,7 @@ class DataDirectory:
 
     @property
     def is_catching_up(self) -> bool:
-        """Whether the node is a new member that has never caught up with its cluster."""
+        """Whether the `catching-up` marker exists."""
         return is_catching_up(self._path)
 
     @property
@@ -205,11 +205,11 @@ class DataDirectory:
         return {int(each, 16) for each in re.findall(rb"witness ([0-9a-f]{16})", self._read_catching_up())}
 
     def begin_catch_up(self, *, replaces_replica: bool | None = None) -> None:
-        """Durably mark the node as a new member. Call this before `set_cluster`."""
+        """Durably write the `catching-up` marker. A joining node must call this before `set_cluster`."""
         self._write_catching_up(_FORMER_ROLES[replaces_replica])
 
     def note_unconfirmed_members(self, instance_ids: Iterable[int]) -> None:
-        """Durably mark the node as a new member, and record `unconfirmed_members`."""
+        """Durably record `unconfirmed_members` in the `catching-up` marker."""
         self._write_catching_up(b"".join(b"witness %016x\n" % each for each in sorted(instance_ids)))
 
     def _read_catching_up(self) -> bytes:
@@ -276,7 +276,7 @@ class DataDirectory:
     def begin_recovery(self, cluster_id: int, instance_id: int, committed_revision: int = 0) -> Identity:
         """Durably record that the node has started recovering as a new instance in a new single-member cluster.
 
-        Both ids must be random and nonzero.
+        Both ids must be nonzero.
         """
         ensure(cluster_id != 0 and instance_id != 0, "id 0")
         return self._update(
@@ -315,7 +315,7 @@ class DataDirectory:
         return self.name / self.lock.layout / aside.name
 
     def close(self) -> None:
-        """Release the lock. If the directory has etcd data and no identity, first remove this node's files."""
+        """Release the lock. If the directory has etcd data and no identity, first try to remove the unused store."""
         with suppress(OSError):
             if self._identity is None and not self.lock.is_lost() and etcd_files.has_etcd_data(self.root):
                 shutil.rmtree(self._path / AUTO_TLS, ignore_errors=True)
@@ -358,7 +358,7 @@ def _release(lock: DirectoryLock) -> None:
 
 
 def is_catching_up(path: Path) -> bool:
-    """Return whether the directory belongs to a new member that has never caught up with its cluster."""
+    """Return whether the store at `path` has the `catching-up` marker."""
     return (path / _CATCHING_UP).exists()
 
 

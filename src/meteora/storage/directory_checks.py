@@ -1,7 +1,7 @@
 """Checks that reject a data directory that is ambiguous or belongs to another member or program.
 
-Rule: raise `DirectoryDamaged` only for a store known to be incomplete, because auto-replace and installers discard such
-stores.
+Rule: these checks raise `DirectoryDamaged` only for a missing or corrupt identity, because auto-replace and installers
+discard such stores.
 """
 
 import errno

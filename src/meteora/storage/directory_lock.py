@@ -1,4 +1,4 @@
-"""The data directory lock: only one process uses a directory, and it writes only to the directory it locked.
+"""The data directory lock, which gives one process exclusive use of a store.
 
 The process first opens the directory and its store, and locks the file `LOCK` in the store. Where /proc is available,
 it then accesses files through those open directories (`meteora.storage.open_directory`).
@@ -99,7 +99,7 @@ class DirectoryLock:
         self._ensure_in(self.root)
 
     def ensure_in_place(self) -> None:
-        """Raise `DirectoryMoved` unless the user's path still resolves to the locked directory. Blocks."""
+        """Raise `DirectoryMoved` if the user's path no longer leads to the lock file. This call blocks."""
         self._ensure_in(self._absolute_name)
 
     def _ensure_in(self, directory: Path) -> None:

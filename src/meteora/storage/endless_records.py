@@ -4,8 +4,8 @@ RocksDB's logs (write-ahead and MANIFEST) consist of blocks of typed records. Me
 to 8 and 11 have a longer header and are for recycled log files, which Meteora never enables. If such a record appears
 in a regular log, for example after a bit flip in type 1 or 3, RocksDB rereads it forever while holding the GIL.
 
-With any other wrong type, the record fails its checksum and RocksDB skips the rest of the block. A torn tail of the
-write-ahead log, which may contain arbitrary bytes, is therefore left to RocksDB.
+With any other wrong type, the record fails its checksum and RocksDB skips the rest of the block. Such records, which a
+torn tail of the write-ahead log may contain, are left to RocksDB.
 """
 
 from pathlib import Path
@@ -24,7 +24,7 @@ _HEADER_BYTES: Final = 7
 
 
 def refuse_endless_records(database: Path) -> None:
-    """Raise `Corruption` if opening the database in the directory `database` would hang. May raise `OSError`."""
+    """Raise `Corruption` if a log in `database` has a record that could make RocksDB hang. May raise `OSError`."""
     for path in (*database.glob("*.log"), *database.glob("MANIFEST-*")):
         with path.open("rb") as file:
             position = 0
@@ -36,7 +36,7 @@ def refuse_endless_records(database: Path) -> None:
 
 
 def _endless_record(block: bytes) -> int | None:
-    """Return the offset of the first record in `block` that RocksDB would reach and hang on, or None."""
+    """Return the offset of the first reachable record in `block` whose type is in `ENDLESS_TYPES`, or None."""
     offset = 0
     while offset + _HEADER_BYTES <= len(block):
         record_type = block[offset + 6]

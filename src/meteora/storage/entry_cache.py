@@ -18,7 +18,7 @@ class EntryCache:
     __slots__ = ("_entries", "first_index", "limit_bytes", "released_index", "size_bytes")
 
     def __init__(self, limit_bytes: int, last_index: int, released_index: int) -> None:
-        """Create an empty cache for a log that ends at `last_index` and is applied up to `released_index`."""
+        """Create an empty cache that starts after `last_index`, for a log applied up to `released_index`."""
         self._entries: dict[int, Entry] = {}
         self.released_index = released_index
         self.first_index = last_index + 1

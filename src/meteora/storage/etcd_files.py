@@ -2,7 +2,7 @@
 
     member/snap/, member/wal/   etcd's database and log; with --wal-dir the log is elsewhere
     member/wal/fff...fff.wal    the *guard file*: etcd reads it as its newest log file, and exits with an error
-    member/METEORA              the *marker*: a Meteora member has run here, and member/ has no live etcd data
+    member/METEORA              the *marker*: Meteora has taken over member/
     member/flags.json           see `meteora.storage.etcd_flags`
     member/store/               see `meteora.storage.layout`
     member/etcd-DATE-TIME/      etcd's member/ after an in-place migration. Meteora never reads it again
@@ -12,7 +12,7 @@
 Rule: the guard file stays in place from `write_guard_file` until `remove_guard_file`, even while etcd's files are moved
 away.
 
-All functions block, and may raise `OSError`.
+Most functions block, and may raise `OSError`.
 """
 
 import errno
@@ -71,9 +71,9 @@ def has_etcd_data(root: Path) -> bool:
 def trace_of_etcd(root: Path, log_directory: Path | None, *, is_etcds: bool = False) -> str:
     """Return the path of a marker, or of etcd data that an in-place migration would miss, or "". Never raises.
 
-    Paths under `root` are relative. Files set aside by a migration are ignored if a reset-* directory from 0.6.0
-    exists. Parent directories are searched only if the node replaces etcd (`is_etcds`), because other nodes may share a
-    volume with etcd.
+    The path is absolute, or relative to `root`. Files set aside by a migration are ignored if a reset-* directory from
+    0.6.0 exists. Parent directories are searched only if the node replaces etcd (`is_etcds`), because other nodes may
+    share a volume with etcd.
     """
 
     def found(directory: Path, *patterns: str) -> list[Path]:

@@ -1,4 +1,4 @@
-"""The file member/flags.json: flags of the last `meteora etcd` run, stored only here, for a rollback to etcd."""
+"""The file member/flags.json: the settings of the last `meteora etcd` run that a rollback to etcd needs."""
 
 import json
 from contextlib import suppress
@@ -21,7 +21,7 @@ class EtcdFlags(NamedTuple):
 
 
 def read_flags(root: Path) -> EtcdFlags | None:
-    """Return the flags stored in a data directory, or None if the file is missing or corrupt. Blocks."""
+    """Return the flags stored in a data directory, or None if they can't be read. This call blocks."""
     with suppress(OSError, ValueError):
         match json.loads((root / _FILE).read_bytes()):
             case {"has_peer_tls": bool(has_peer_tls), "data_directory": str(data), "log_directory": str(log)}:
@@ -30,7 +30,7 @@ def read_flags(root: Path) -> EtcdFlags | None:
 
 
 def note_flags(root: Path, flags: EtcdFlags) -> None:
-    """Store the flags if they have changed. Blocks."""
+    """Store the flags if they have changed, ignoring I/O errors. This call blocks."""
     if read_flags(root) != flags:
         with suppress(OSError):  # The node must start even on a full disk.
             (root / _FILE).unlink(missing_ok=True)

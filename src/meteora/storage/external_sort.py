@@ -32,7 +32,7 @@ SYNC_BYTES: Final = 1 << 20
 """Bytes between fsyncs when sharing a disk with a Raft log, whose fsyncs must not wait behind one large write."""
 
 _ENTRY_BYTES: Final = 48
-"""Memory overhead per entry, in bytes."""
+"""Estimated memory overhead per entry, in bytes."""
 
 _COUNT: Final = struct.Struct("=I")
 

@@ -1,7 +1,8 @@
-"""Durable writes that don't block the event loop.
+"""Durable writes that start on the event loop and complete asynchronously.
 
-A small write goes directly to disk as a single Linux AIO request. Large writes go through the page cache, as does the
-rest of a segment after a direct write is declined or is slow to submit. AIO or, failing that, a thread fsyncs them.
+Where possible, a small write goes directly to disk as a single Linux AIO request. Other writes go through the page
+cache, as does the rest of a segment after a direct write is declined or is slow to submit. AIO or, failing that, a
+thread fsyncs them.
 """
 
 import asyncio
@@ -57,7 +58,8 @@ class Fsyncs:
     def begin(self, ended: Ended, file: SegmentFile, offset: int, data: bytes) -> None:
         """Begin a durable write of whole blocks. All earlier writes to `file` must be durable.
 
-        `ended` is called on the running loop, unless this raises `DiskFull` or `DiskFailure`.
+        `ended` is the completion callback, and runs on the current loop. It is not called if this method raises
+        `DiskFull` or `DiskFailure`.
         """
         if file.direct is not None and len(data) <= MAX_WRITE_BYTES and self._try_begin(ended, file, (offset, data)):
             return
@@ -143,7 +145,7 @@ class Fsyncs:
 
 
 def aio_for(path: Path) -> LinuxAio | None:
-    """Return an AIO context if a trial fsync of the file `path` succeeds with it, otherwise None. Blocks."""
+    """Return an AIO context if a trial fsync of the file `path` succeeds with it, else None. This call blocks."""
     try:
         aio = LinuxAio()
     except OSError as error:

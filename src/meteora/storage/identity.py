@@ -27,7 +27,7 @@ class Identity:
     node_id: int
     """The node id, or 0 until a cluster assigns one."""
     instance_id: int
-    """A random nonzero id for this state. It distinguishes a rejoining node from another with the same node id."""
+    """A random id for this state, or 0 if unknown. It distinguishes instances that have the same node id."""
     cluster_id: int = 0
     """The cluster id, or 0 until the node joins a cluster."""
     removed: bool = False

@@ -2,7 +2,7 @@
 
 In the *flat* layout, which `meteora start` creates, the data directory is the store. In the *nested* layout, which
 `meteora etcd` uses where possible, the store is member/store/, because etcd's runbooks copy, mount and replace member/.
-`etcd_files` describes the rest of member/, and `layout_migration` converts between the layouts. A store contains:
+`etcd_files` describes the rest of member/, and `layout_migration` converts between the layouts. A store can hold:
 
     LOCK                        held while a process uses the store (see `meteora.storage.directory_lock`)
     identity                    the member that owns the data (see `meteora.storage.identity`)
@@ -17,7 +17,7 @@ In the *flat* layout, which `meteora start` creates, the data directory is the s
     swap                        the progress of an in-place migration from etcd (see `meteora.server.swap.note`)
     auto-tls/                   self-signed certificates
 
-All functions block, and may raise `OSError`.
+The functions block, and most may raise `OSError`.
 """
 
 import re
@@ -64,7 +64,7 @@ _CREATED_NAMES: Final = re.compile(
 
 
 def layout_of(root: Path) -> str:
-    """Return `FLAT` or `NESTED`. Raise `DataDirectoryError` if both places have data."""
+    """Return `FLAT` or `NESTED`. Raise `DataDirectoryError` if there are two stores, or a move is incomplete."""
     if is_half_moved(root):
         raise DataDirectoryError(
             f"data directory {root}: the move of its data into or out of {NESTED} was interrupted; nothing is lost. "

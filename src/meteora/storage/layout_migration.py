@@ -1,6 +1,6 @@
 """Migration of a store into member/store/ when `meteora etcd` starts, and back out for `meteora downgrade`.
 
-Each step is one durable rename, with both locations locked. After a crash, either direction can resume:
+The store moves by durable renames, with both locations locked. After a crash, either direction can resume:
 
 - The guard file has its nested name before any data moves in, and until all data has moved out. Releases 0.5.0 and
   0.6.0 mistake that file for etcd's log, and reject the directory. Without it, they would serve an empty cluster.

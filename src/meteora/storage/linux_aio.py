@@ -1,4 +1,4 @@
-"""Fsyncs and direct writes through Linux AIO. No thread waits for them: an eventfd signals completion.
+"""Fsyncs and direct writes through Linux AIO. An eventfd signals completion.
 
 Handing an fsync to a thread and back costs about 100 microseconds, because the GIL changes hands twice. That makes a
 write use 1.15 times as much CPU.
@@ -84,7 +84,7 @@ class LinuxAio:
         _check(self._call(*self._submit))
 
     def result(self) -> int | None:
-        """Return the errno of the latest request, 0 on success, or None if it has not completed."""
+        """Consume the completions. Return the latest request's errno, 0 on success, or None if it isn't among them."""
         try:
             ended = os.eventfd_read(self.eventfd)
         except BlockingIOError:

@@ -1,4 +1,4 @@
-"""The on-disk format of the Raft log: segment files and their frames. This file defines the entire format.
+"""The on-disk format of the Raft log: segment files and their frames.
 
     segment  a header, zeros up to the next block, frames
     header   magic (8 bytes), segment number (8), number and checksum of the preceding frame (8 and 4),
@@ -19,8 +19,8 @@ next frame from a stale one:
 
 - Frames are numbered consecutively across all segments.
 - Each frame's checksum is seeded with the previous frame's.
-- `opening` is a random number chosen each time the log is opened, and the first frame with it is durable before the log
-  is used. A frame cut off by a crash can thus neither chain onto a later frame nor be completed by its blocks.
+- `opening` is a random number chosen each time the log is opened, and an existing log syncs a frame with it before use.
+  A frame cut off by a crash can thus neither chain onto a later frame nor be completed by its blocks.
 
 Numbers are big-endian.
 """
@@ -59,7 +59,7 @@ class Malformed(Exception):
 
 
 class Base(NamedTuple):
-    """The entry before a log's first entry. Everything up to it exists only in the state machine."""
+    """The index and term of the entry before a log's first entry."""
 
     index: int = 0  # type: ignore[assignment]  # shadows tuple.index, which is unused here
     term: int = 0

@@ -3,7 +3,7 @@
 Invariants:
 
 - Every prefix of the writes is a valid log, so a crash at any point leaves a valid log.
-- The watermark holds the number of the last write known to be durable.
+- The watermark never exceeds the number of the last durable write.
 """
 
 from collections.abc import Iterator, Sequence
@@ -46,7 +46,7 @@ class LogWriter:
         self._unneeded: Sequence[int] = ()
         """Segments made obsolete by the last compaction or reset."""
         self._failure: BaseException | None = None
-        """The error from a background file operation. All later writes raise it."""
+        """The error from a background file operation, other than `DiskFull`. Later writes raise it."""
         self._is_closed = False
 
     @property
@@ -66,7 +66,7 @@ class LogWriter:
         self.watermark.close()
 
     async def persist(self, entries: Sequence[Entry], state: HardState) -> None:
-        """Persist `entries` as the log's tail and `state` as its hard state, with one fsync per segment."""
+        """Durably write `entries` as the log's tail and `state` as its hard state."""
         self._refuse_after_failure()
         await self._disk.run(self._write_all, list(self._frames(entries, state)))
         self._start_preallocation()

@@ -20,7 +20,8 @@ _log = get_logger("storage")
 def restrict_permissions(root: Path) -> None:
     """Remove all permissions for other users (o-rwx) from a data directory. Log a warning on failure.
 
-    Its data subdirectories are restricted too, because a volume's root often has another owner and can't be changed.
+    Subdirectories that match `_WITH_DATA` are restricted too, because a volume's root often has another owner and can't
+    be changed. Sticky, world-writable directories are skipped.
     """
     _close(root)
     for path in root.glob("*"):

@@ -21,7 +21,8 @@ _log = get_logger("storage")
 def give_to_owner_of(directory: Path, paths: Iterable[Path]) -> None:
     """Chown root-owned files at and under `paths` to the owner of `directory`, if running as root.
 
-    Log a warning on failure. Links are never followed, because the owner could point them at any file.
+    Log a warning on failure. Symlinks are not followed and files with several hard links are skipped, because the owner
+    could link to any file.
     """
     if os.geteuid() != _ROOT:
         return

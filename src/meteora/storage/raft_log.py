@@ -3,13 +3,13 @@
 Every change is written, then fsynced, and only then applied in memory. The Raft core reads from memory
 (`meteora.raft.log_reader`), so it sees only durable data.
 
-- A batch of entries costs one fsync per segment that it spans.
+- A batch of entries that fits in the current segment costs one fsync or synchronous write.
 - Every entry read from disk is verified by checksum and position. Opening also verifies the frame checksums, and checks
   the end of the log against the watermark.
-- A failed write or fsync is never retried, because the retry may falsely report success. Every later disk operation
-  raises the same error.
+- A write or fsync is not retried after a disk fault, because the retry may falsely report success. Later disk reads and
+  writes raise the same error.
 
-The log starts after its base, the last compacted entry. Everything up to the base exists only in the state machine.
+The log starts after its base, the last compacted entry. The state machine holds the effects of earlier entries.
 `compact` advances the base, and `reset` moves it to an installed snapshot. Each is a single write, and so is atomic
 across crashes. A `reset` also records the snapshot's state directory, so the log and the state switch together. See
 `meteora.state.installation` for details.
@@ -70,7 +70,7 @@ class RaftLog:
     def open(
         cls, path: Path, disk: DiskThread, applied_index: int = 0, cache_bytes: int = DEFAULT_CACHE_BYTES
     ) -> "RaftLog":
-        """Open or create the log in the directory `path`. Blocks. Later blocking I/O runs on `disk`.
+        """Open or create the log in the directory `path`. This call blocks. Later blocking I/O runs on `disk`.
 
         Loads the entries above `applied_index`. Raises `Corruption` if the log is invalid or lacks acknowledged or
         applied entries. May also raise `DiskFull` or `DiskFailure`.
@@ -138,7 +138,7 @@ class RaftLog:
 
     @property
     def written_bytes(self) -> int:
-        """Disk space in bytes consumed by writes since the log was opened, including space freed since."""
+        """Bytes of frames written since the log was opened, including padding and frames freed since."""
         return self._segments.written_bytes
 
     def release(self, applied_index: int) -> None:
@@ -146,7 +146,7 @@ class RaftLog:
         self._cache.release(applied_index)
 
     def read(self, low: int, high: int, max_bytes: int) -> list[Entry]:
-        """Read entries from disk like `fetch`, but block. Used for replay at startup."""
+        """Read the entries in [low, high) from disk. The first may exceed `max_bytes`. This call blocks."""
         self._refuse_after_failure()
         self._check_range(low, high)
         return self._read(low, high, max_bytes)
@@ -280,7 +280,7 @@ class RaftLog:
         self._failure = error if isinstance(error, StorageError) else _abandoned(self._path, error)
 
     def close(self) -> None:
-        """Wait for operations in flight, then close the files. Blocks. Call this on the event loop's thread."""
+        """Block until the operations in flight finish, then close the files. Call this on the event loop's thread."""
         self._writer.end_fsyncs()
         self._disk.call(self._close)
 
@@ -436,7 +436,7 @@ class RaftLog:
 def read_state_directory(path: Path) -> str | None:
     """Return the name of the state directory recorded in the log at `path`, or None for the initial `kv`.
 
-    Blocks, and changes nothing. Raises `Corruption`, `DiskFull` or `DiskFailure`.
+    This call blocks, and changes nothing. Raises `Corruption`, `DiskFull` or `DiskFailure`.
     """
     if not has_segments(path):
         return None

@@ -1,7 +1,7 @@
-"""Verification of a stopped node's Raft log: every frame and entry, and their consistency.
+"""Verification of a stopped node's Raft log: frames, entries and their consistency.
 
-The check continues after errors, and writes nothing. After a corrupt frame, the rest of the segment is
-indistinguishable from stale data. The check resumes at the next segment, whose header identifies the preceding frame.
+The check continues after errors, and does not modify the log. After a corrupt frame, it resumes at the next segment,
+whose header identifies the preceding frame.
 """
 
 from pathlib import Path

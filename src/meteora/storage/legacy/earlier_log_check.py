@@ -1,6 +1,6 @@
 """Verification of a stopped node's log from release 0.2.0 or earlier: entries, records and their consistency.
 
-The check continues after errors, and writes nothing.
+The check continues after errors, and does not modify the log.
 """
 
 from pathlib import Path

@@ -11,7 +11,7 @@ The steps, and the effect of a crash after each:
 Write numbering continues from the database, so the watermark is valid throughout.
 
 `downgrade_log` does the reverse. It builds a database in a staging directory, moves its files up with CURRENT last, and
-finally updates the identity. A node that starts before that migrates the log to segments again.
+finally updates the identity. A node that starts after CURRENT has moved migrates the log to segments again.
 """
 
 import secrets
@@ -72,7 +72,8 @@ def has_log(path: Path) -> bool:
 def migrate_log(directory: DataDirectory) -> bool:
     """Migrate a data directory's log to the current format, and return whether it was in the old format.
 
-    Blocks. Raises `Corruption` if the old log is corrupt, `DiskFull` or `DiskFailure`. An error loses no data.
+    This call blocks. Raises `Corruption` if the old log is corrupt, `DiskFull` or `DiskFailure`. An error loses no
+    data.
     """
     path = directory.raft_path
     has_database = is_database(path)
@@ -90,7 +91,7 @@ def migrate_log(directory: DataDirectory) -> bool:
 def downgrade_log(directory: DataDirectory) -> None:
     """Convert a data directory's log to the format of release 0.2.0.
 
-    Blocks. Raises `Corruption` if the log is corrupt, `DiskFull` or `DiskFailure`. An error loses no data.
+    This call blocks. Raises `Corruption` if the log is corrupt, `DiskFull` or `DiskFailure`. An error loses no data.
     """
     path = directory.raft_path
     if not is_database(path):

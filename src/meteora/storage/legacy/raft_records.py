@@ -1,6 +1,6 @@
 """The log format of releases up to 0.2.0: keys and records in a RocksDB database in `raft/`.
 
-This file defines the entire format. `meteora.storage.legacy.log_migration` converts such a log to segments.
+`meteora.storage.legacy.log_migration` converts such a log to segments.
 
     "e" index  ->  the entry, as `meteora.raft.entry` encodes it
     "t" term   ->  the index of the first entry of that term, if it has any after the base
@@ -10,9 +10,9 @@ This file defines the entire format. `meteora.storage.legacy.log_migration` conv
 The base is the index and term of the entry before the first: (0, 0) until the log is compacted or reset. The "t" record
 for the base's term may still hold an index at or before the base.
 
-Numbers are 64-bit big-endian, so keys sort numerically. Records start with a version, and end with a CRC-32 over the
-key and the preceding bytes, which detects both altered and misplaced records. Version 1 of "h" had no base, and is
-still readable.
+Numbers are 64-bit big-endian, so keys sort numerically. Records other than entries start with a version, and end with a
+CRC-32 over the key and the preceding bytes, which detects both altered and misplaced records. Version 1 of "h" had no
+base, and is still readable.
 """
 
 import struct
