@@ -206,7 +206,7 @@ def test_damage_is_named_with_the_last_moment(site: Site) -> None:
         assert (verified.status, f"{name} is corrupt" in verified.output) == (1, True)
         assert f"{name} is corrupt" in site.read("restore", "-d", site.folder / "new").errors
         assert not (site.folder / "new").exists()
-    assert f"to revision {revisions[1]} of" in verified.output
+    assert f"to revision {revisions[1]} at" in verified.output
     assert f"--revision {revisions[1]}" in site.read("get", "key").errors
     assert archived_keys(site.location, revisions[1]) == keys_of(site.client, revisions[1])
 

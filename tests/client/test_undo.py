@@ -173,7 +173,7 @@ def test_prefix_returns_and_other_keys_stay(run, client):
     revision = client.transaction(Put("p/a", "1"), Put("p/b", "1"))
     client.delete("p/a")
     last = client.transaction(Put("p/b", "22"), Put("p/c", "2"), Put("q", "2"))
-    plan = "create p/a (1 bytes)\nrevert p/b (1 bytes)\ndelete p/c\n"
+    plan = "create p/a (1 byte)\nrevert p/b (1 byte)\ndelete p/c\n"
     plan += f"Back to revision {revision}: 1 to create, 1 to revert, 1 to delete.\n"
     assert run("undo", "--prefix", "p/", "--to", revision, "--dry-run") == (0, plan, "")
     assert [run("undo", "--prefix", "p/", "--to", revision, typed=typed)[0] for typed in ("n\n", "")] == [1, 1]

@@ -55,4 +55,4 @@ def test_second_history_stops_a_node_with_advice(tmp_path, cluster, new_writes):
     stopped = next(node for node in cluster.nodes if not node.is_running)
     assert stopped.wait() == 1
     assert "its log ends at entry" in stopped.output_since_start
-    assert "recover only the most up-to-date member" in stopped.output.splitlines()[-1]
+    assert "recover exactly one" in stopped.output.splitlines()[-1]

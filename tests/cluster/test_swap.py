@@ -608,7 +608,7 @@ def test_check_reports_a_sound_cluster_and_changes_nothing(make: Make) -> None:
         "member b: hash",
         "alarms: none",
         "space: ",
-        "pause: ",
+        "downtime: ",
         "not seen: the data of member c",
     )
     assert [each for each in facts if each not in checked.stdout] == []

@@ -186,7 +186,7 @@ def print_in_fork(*expressions):
         try:
             print(eval(each), flush=True)
         except Exception as error:
-            print("refused" if "the process that forked this one" in str(error) else repr(error), flush=True)
+            print("refused" if "forked" in str(error) else repr(error), flush=True)
     os._exit(0)
 """
 

@@ -220,7 +220,7 @@ def test_peer_exposes_a_foreign_state_that_the_log_admits(first, replica, loop_t
         assert not opens(second)
     damages = []
     verify(replica.data_directory, damages.append)
-    assert "does not belong to the log" in damages[0]
+    assert "does not belong to its log" in damages[0]
 
 
 def test_peer_confirms_a_state_from_before_the_admission(first, replica, loop_thread):

@@ -358,7 +358,7 @@ def test_after_a_cancelled_append_the_log_must_be_reopened(tmp_path: Path) -> No
 
     with opened(tmp_path / "raft") as log:
         asyncio.run(cancel_on_the_way(log))
-        with pytest.raises(DiskFailure, match="an append was abandoned"):
+        with pytest.raises(DiskFailure, match="a write was abandoned"):
             append(log, entries_of(1, 1))
     with opened(tmp_path / "raft") as log:
         assert all_entries(log) == entries_of(1, 5)

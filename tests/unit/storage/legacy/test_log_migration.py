@@ -108,12 +108,12 @@ def killed_after(steps: int, patch: pytest.MonkeyPatch) -> None:
     left = steps
 
     def counted(function: Callable[..., Any]) -> Callable[..., Any]:
-        def call(*arguments: Any) -> Any:
+        def call(*arguments: Any, **options: Any) -> Any:
             nonlocal left
             if not left:
                 raise Killed
             left -= 1
-            return function(*arguments)
+            return function(*arguments, **options)
 
         return call
 
