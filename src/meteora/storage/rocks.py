@@ -202,7 +202,7 @@ class WriteBatch:
 
     def _unwritten(self) -> RawWriteBatch:
         if self._raw is None:
-            raise InvariantViolation("a batch was written twice")
+            raise InvariantViolation("a batch was used after it was written")
         return self._raw
 
 

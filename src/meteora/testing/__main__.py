@@ -36,7 +36,7 @@ def _parse(words: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=60.0, help="virtual seconds of fault injection")
     parser.add_argument("--workers", type=int, default=1, help="number of parallel worker processes")
     parser.add_argument("--story", choices=STORIES, help="run this directed scenario with each seed")
-    parser.add_argument("--trace", type=Path, help="write every event to this file; requires a single worker")
+    parser.add_argument("--trace", type=Path, help="write the event trace to this file; requires a single worker")
     arguments = parser.parse_args(words)
     if arguments.workers < 1:
         parser.error("--workers must be at least 1")
