@@ -1,7 +1,7 @@
 """The RocksDB wrapper: keys and values are bytes, and storage failures are raised as `meteora.errors` types.
 
-Rule: no other module imports rocksdict, because it has pitfalls that silently produce wrong results. This module works
-around them, and a test for each (tests/unit/storage/test_rocks.py) detects changes in new versions:
+Rule: no other production module imports rocksdict, because it has pitfalls that silently produce wrong results. This
+module works around them, and tests/unit/storage/test_rocks.py checks most of them:
 
 - Iterator bounds are borrowed, not copied, and setting the lower bound sets the upper one. A `_Cursor` keeps its upper
   bound alive and has no lower bound. A `View` relies on the borrowing to move the bound.
@@ -10,11 +10,11 @@ around them, and a test for each (tests/unit/storage/test_rocks.py) detects chan
 - A database with a live iterator silently stays open. `Rocks` closes its scans first.
 - Reopening loads the default column family's options from disk (with an 8 MiB cache), ignoring the given ones. The
   options are therefore passed by column family name.
-- A table is written and fsynced with the GIL held. `TableWriter` writes it to memory instead.
+- A table is written and fsynced with the GIL held. `TableWriter` writes it to memory where possible.
 - A certain bit flip makes opening hang. `meteora.storage.endless_records` checks for it first.
 - Files are opened by path, so new tables would land in a volume mounted over the directory. `Rocks` passes the path of
   an `OpenDirectory`.
-- Every failure is a plain `Exception`. `_classified` converts it based on its message.
+- A storage failure is a plain `Exception`. `_classified` converts it based on its message.
 
 Opening, `Rocks.write`, `get`, `ingest` and all of `TableWriter` hold the GIL while RocksDB works. `flush`, `merge`,
 `close`, `get_many` and `View.get_fixed` release it. Opening and `ingest` wait for a few small fsyncs, about 10 ms.
@@ -80,15 +80,15 @@ BACKGROUND_SYNC_BYTES: Final = MEBIBYTE
 
 TABLE_BYTES: Final = 64 * MEBIBYTE
 MERGE_BYTES: Final = 3 * TABLE_BYTES
-"""Bytes that one compaction below level 0 may write before it frees any. RocksDB's default of 1.6 GiB is too much for a
-nearly full disk.
+"""Approximate limit on the bytes that one compaction below level 0 writes before it frees any. RocksDB's default of 1.6
+GiB is too much for a nearly full disk.
 """
 
 MAX_LEVEL0_TABLES: Final = 12
 """Number of level-0 tables at which compactions must resume. RocksDB delays writes at 20, and stops them at 36."""
 
 MAX_SKIPPED: Final = 100
-"""Maximum number of consecutive deleted or overwritten pairs that `Rocks.few` skips."""
+"""Approximate number of consecutive deleted or overwritten pairs at which `Rocks.few` returns None."""
 
 MAX_SCANS_OF_VIEW: Final = 6
 """Maximum concurrent scans per view. A view creates an iterator for each up front."""
@@ -116,7 +116,7 @@ CORRUPTION_ADVICE: Final = (
     "if it is the only one, restore a backup. A copy of this directory is safe only if it was made after the node "
     f"last ran: an older copy lacks the node's later votes and acknowledged writes. {SALVAGE_ADVICE}."
 )
-"""Recovery advice appended to corruption errors."""
+"""Recovery advice for corruption errors."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -319,7 +319,7 @@ class Scan(Iterator[tuple[bytes, bytes]]):
         return taken
 
     def _end(self) -> None:
-        """Close the scan, and raise if it stopped before the end of the data."""
+        """Close the scan, and raise if it stopped before the end of its range."""
         if self._exhausted:
             return
         if self._cursor is None:
@@ -355,7 +355,7 @@ class View:
     __slots__ = ("__weakref__", "_database", "_rocks", "_scans", "_snapshot", "_spare")
 
     def __init__(self, rocks: Rocks, database: Rdict, *, fills_cache: bool) -> None:
-        """Use `Rocks.view`."""
+        """Create the snapshot and the iterators. Callers should use `Rocks.view`."""
         self._rocks = rocks
         self._database = database
         self._scans: WeakSet[Scan] = WeakSet()
@@ -470,7 +470,7 @@ class TableWriter:
             raise _classified(error, self._path) from error
 
     def size_bytes(self) -> int:
-        """Return the file's size so far, accurate to a few kilobytes."""
+        """Return the file's size so far, excluding data that RocksDB still buffers."""
         return self._raw.file_size()
 
     def contents(self) -> Iterator[bytes]:
@@ -580,7 +580,7 @@ class Rocks:
     def few(self, lower: bytes, upper: bytes, limit: int) -> list[tuple[bytes, bytes]] | None:
         """Return the pairs with lower <= key < upper, or None if there are more than `limit`.
 
-        To stay fast, also return None after more than `MAX_SKIPPED` consecutive deleted or overwritten pairs.
+        To stay fast, also return None after about `MAX_SKIPPED` consecutive deleted or overwritten pairs.
         """
         # A `Scan` would take longer to set up than a few pairs take to read.
         pairs: list[tuple[bytes, bytes]] = []
@@ -604,9 +604,10 @@ class Rocks:
         return pairs if len(pairs) <= limit else None
 
     def view(self, *, fills_cache: bool = True) -> View:
-        """Return a view of the current data. Close it promptly: it keeps compactions from freeing space.
+        """Return a view of the current data.
 
-        Pass `fills_cache=False` for large reads, as with `scan`.
+        The caller should close it promptly, because compactions can't free the data that it needs. Large reads should
+        pass `fills_cache=False`, as with `scan`.
         """
         try:
             view = View(self, self._database, fills_cache=fills_cache)
@@ -680,10 +681,10 @@ class Rocks:
         return self._database.property_int_value(f"rocksdb.{name}")
 
     def write_delay_seconds(self, size_bytes: int) -> float:
-        """Return how long RocksDB would throttle a write of this size because flushes or compactions lag.
+        """Estimate how long RocksDB would throttle a write of this size because flushes or compactions lag.
 
-        The result is usually 0, and infinite while writes are stopped. Calling `write` before the delay has elapsed
-        blocks with the GIL held.
+        The result is usually 0, and infinite while writes are stopped. Calling `write` before the delay has elapsed may
+        block with the GIL held.
         """
         database = self._database
         if database.property_int_value("rocksdb.is-write-stopped"):

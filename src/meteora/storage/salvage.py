@@ -3,9 +3,8 @@
 Rule: nothing is written to the database's directory. rocksdict writes its settings there even in read-only mode, so
 this module opens a temporary directory of symlinks instead.
 
-Every table block is read and its checksum verified, except for Bloom filters. RocksDB silently ignores a corrupt
-filter, which affects no result. Overlapping tables are read together, so data in a corrupt table's key range may be
-skipped with it.
+RocksDB verifies the checksum of each data block that it reads. It silently ignores a corrupt Bloom filter, which
+affects no result. Overlapping tables are read together, so data in a corrupt table's key range may be skipped with it.
 
 After an unreadable block, the scan skips ahead to the next table boundary.
 """
@@ -28,7 +27,7 @@ _NOT_LINKED: Final = ("LOG", "LOCK", "rocksdict-config")
 """Name prefixes of the files that opening would write to: the info logs, the lock, and rocksdict's settings."""
 
 SHARED_MEMORY: Final = Path("/dev/shm")
-"""An in-memory directory that is available in Linux containers."""
+"""An in-memory directory that is usually available in Linux containers."""
 
 ReportProblem = Callable[[str], None]
 """A callback that receives one line describing a problem and its location."""
@@ -38,7 +37,7 @@ class Salvage:
     """The readable part of one database."""
 
     def __init__(self, path: Path, links: Path, database: Rocks, on_problem: ReportProblem) -> None:
-        """Use `salvaged`."""
+        """Wrap an open database. Callers should use `salvaged`."""
         self._path = path
         self._links = links
         self._database = database
@@ -56,7 +55,10 @@ class Salvage:
             return None
 
     def pairs(self) -> Iterator[tuple[bytes, bytes]]:
-        """Yield all readable pairs in ascending order. Report each distinct read error once."""
+        """Yield the pairs in ascending order, skipping to the next table boundary after a read error.
+
+        Each distinct error is reported once.
+        """
         bounds = self._database.table_bounds()
         position: bytes | None = b""
         while position is not None:

@@ -21,10 +21,10 @@ from meteora.storage.segment_files import SegmentFolder, has_segments
 
 
 class SalvagedLog:
-    """The salvaged entries, in memory. Reads like a `StoppedLog` that was compacted up to the applied index."""
+    """The salvaged entries after the applied index, held in memory."""
 
     def __init__(self, applied_index: int, applied_term: int) -> None:
-        """Use `salvage_log`."""
+        """Create an empty log. Callers should use `salvage_log`."""
         self._applied_term = applied_term
         self._entries: list[Entry] = []
         self.first_index = applied_index + 1
@@ -85,7 +85,10 @@ class SalvagedLog:
 
 
 def salvage_log(path: Path, applied_index: int, applied_term: int) -> SalvagedLog:
-    """Return the salvageable entries after the applied index from the log at `path`. Blocks. Raises `DiskFailure`."""
+    """Return the salvageable entries after the applied index from the log at `path`.
+
+    This call blocks. Raises `DiskFailure`.
+    """
     fitting, written_index = [], 0
     for _, chain in groupby(_frames(path), itemgetter(0)):
         log = SalvagedLog(applied_index, applied_term)
@@ -98,7 +101,7 @@ def salvage_log(path: Path, applied_index: int, applied_term: int) -> SalvagedLo
 
 
 def named_states(path: Path) -> set[str]:
-    """Return the state directory names recorded in readable frames. Blocks. Raises `DiskFailure`."""
+    """Return the state directory names recorded in readable frames. This call blocks. Raises `DiskFailure`."""
     return {frame.state.state_directory for _, frame in _frames(path)}
 
 

@@ -1,6 +1,6 @@
-"""The Raft log's segment files, which are created at full size and recycled when obsolete.
+"""The Raft log's segment files, which are created at full size and recycled or deleted when obsolete.
 
-A growing file would force a file system journal commit on each fsync, making the fsync take 1.5 times as long.
+A growing file would force a file system journal commit on each fsync, which then takes about 1.5 times as long.
 
     0000000000000007.segment   segment 7
     zeros.new                  an unnumbered file that is being preallocated; discarded after a crash
@@ -78,7 +78,7 @@ class SegmentFile:
             raise classified(error, self._path) from error
 
     def open_direct(self) -> None:
-        """Open `direct`, if direct I/O is supported. Blocks. All earlier writes must be durable."""
+        """Open `direct`, if direct I/O is supported. This call blocks. All earlier writes must be durable."""
         if sys.platform == "linux" and self.direct is None:
             with suppress(OSError):
                 # Drop the cached pages now, or a direct write would have to wait for their eviction.
@@ -103,7 +103,7 @@ class SegmentFile:
 
 
 class SegmentFolder:
-    """The directory with the segments of one log. Its methods block."""
+    """The directory with the segments of one log. Its I/O is blocking."""
 
     def __init__(self, path: Path, *, read_only: bool = False) -> None:
         """Use the existing directory at `path`."""
@@ -207,7 +207,7 @@ class SegmentFolder:
 
 
 def _begin_writeback(descriptor: int, offset: int) -> None:
-    """Start writeback of the zeros at `offset` without waiting for it."""
+    """On Linux, start writeback of the zeros at `offset` without waiting for it."""
     if sys.platform == "linux":
         with suppress(OSError):  # Only a hint: the fsync reports any write error.
             os.posix_fadvise(descriptor, offset, len(_ZEROS), os.POSIX_FADV_DONTNEED)

@@ -3,10 +3,10 @@
 Invariants:
 
 - Writing moves to the next segment only when all earlier frames are durable. So only the newest segment can have a torn
-  tail, and a gap between two segments means that frames were lost.
+  tail, and a gap in the write numbers of consecutive segments means that frames were lost.
 - A segment is recycled only when the log no longer needs it and a later segment has a durable frame.
-- Opening a non-empty log first writes a frame without entries, which overwrites any partial frame left by a crash.
-  Otherwise, blocks of later frames could complete that frame after the node has relied on its absence.
+- Opening a non-empty log for writing appends a frame without entries, which invalidates any partial frame left by a
+  crash. Otherwise, blocks of later frames could complete that frame after the node has relied on its absence.
 
 `meteora.storage.log_frames` defines the format.
 """
@@ -40,8 +40,8 @@ from meteora.storage.segment_files import SegmentFile, SegmentFolder
 SEGMENT_BYTES: Final = 16 * 1024 * 1024
 
 FIRST_SEGMENT_BYTES: Final = 1024 * 1024
-"""Size of the first segment. Sizes then double up to `SEGMENT_BYTES`, so that a small log uses little disk space and
-the next segment is preallocated in time.
+"""Default size of the first segment. The default then doubles up to `SEGMENT_BYTES`, so that a small log uses little
+disk space and the next segment can be preallocated in time.
 """
 
 MAX_AHEAD: Final = 4
@@ -64,7 +64,10 @@ class Segments:
     """
 
     def __init__(self, folder: SegmentFolder, opening: int, segment_bytes: int = SEGMENT_BYTES) -> None:
-        """Before the first write, call `load` and `secure`, or `begin_after`. `opening` is a random 32-bit number."""
+        """Initialize without any I/O. For writing, `opening` must be a random 32-bit number.
+
+        Before the first write, the caller must call `load` and `secure`, or `begin_after`.
+        """
         self._folder = folder
         self._opening = opening
         self._segment_bytes = segment_bytes
@@ -91,16 +94,20 @@ class Segments:
         """Bytes of new frames written since the log was opened, including padding."""
 
     def begin_after(self, write_number: int) -> None:
-        """Initialize a new log whose first write follows `write_number`. Blocks. Raises `DiskFull` or `DiskFailure`."""
+        """Initialize a new log whose first write follows `write_number`.
+
+        This call blocks. Raises `DiskFull` or `DiskFailure`.
+        """
         self._link = Link(write_number)
         self.secure(write_number)
 
     # Reading
 
     def load(self, durable_number: int) -> None:
-        """Read all frames. Blocks, and changes nothing on disk.
+        """Read all frames. This call blocks, and changes nothing on disk.
 
-        Raises `Corruption` if frames are invalid or missing, or end before `durable_number`. May raise `DiskFailure`.
+        Raises `Corruption` for invalid or missing frames, except in a torn tail after `durable_number`. May raise
+        `DiskFailure`.
         """
         begun = self._begun()
         first = self._link = begun[min(begun)] if begun else Link()
@@ -195,9 +202,9 @@ class Segments:
     # Writing
 
     def secure(self, durable_number: int) -> None:
-        """Prepare for writing: make the loaded frames durable, and clean up after any crash. Blocks.
+        """Prepare for writing: make the loaded frames durable, and clean up after any crash.
 
-        Raises `DiskFull` or `DiskFailure`.
+        This call blocks. Raises `DiskFull` or `DiskFailure`.
         """
         if self._newest:
             self._rewrite_tail(durable_number)
@@ -257,7 +264,7 @@ class Segments:
         return 0
 
     def write_all(self, frames: Iterable[tuple[LogState, Sequence[Entry]]]) -> None:
-        """Write frames, and make them durable. Blocks. Raises `DiskFull` or `DiskFailure`."""
+        """Write frames, and make them durable. This call blocks. Raises `DiskFull` or `DiskFailure`."""
         for state, entries in frames:
             if needed_bytes := self.write(state, entries):
                 self.sync()
@@ -287,7 +294,7 @@ class Segments:
         return self._files[self._newest]
 
     def sync(self) -> None:
-        """Make all writes durable. Blocks. Never retry after an error. Raises `DiskFull` or `DiskFailure`."""
+        """Block until all writes are durable. Raises `DiskFull` or `DiskFailure`; the caller must not retry."""
         if self._synced_number < self._link.number:
             self.newest.sync()
             self.note_synced()
@@ -305,7 +312,7 @@ class Segments:
         return self._newest if is_due and not self._ahead else 0
 
     def preallocate_segment(self) -> None:
-        """Preallocate a spare segment unless one exists. Slow and blocking. Raises `DiskFull` or `DiskFailure`."""
+        """Preallocate a spare segment unless one exists. This call is slow. Raises `DiskFull` or `DiskFailure`."""
         # Calls queue up when writes outpace preallocation.
         if self._ahead or not self._folder.fill(self._next_bytes):
             return
@@ -320,7 +327,10 @@ class Segments:
         self._folder.stop_filling()
 
     def make_space(self, needed_bytes: int) -> None:
-        """Ensure that a next segment of at least `needed_bytes` exists. Blocks. Raises `DiskFull` or `DiskFailure`."""
+        """Ensure that a next segment of at least `needed_bytes` exists.
+
+        This call blocks. Raises `DiskFull` or `DiskFailure`.
+        """
         with self._changing_files:
             if not self._ahead or self._ahead[0].size_bytes < needed_bytes:
                 self._make(max(needed_bytes, self._next_bytes))
@@ -346,7 +356,7 @@ class Segments:
         return [number for number in list(self._files) if number < needed]
 
     def free(self, numbers: Sequence[int]) -> None:
-        """Recycle or delete these segments. Blocks. Raises `DiskFull` or `DiskFailure`."""
+        """Recycle or delete these segments. This call blocks. Raises `DiskFull` or `DiskFailure`."""
         with self._changing_files:
             for number in numbers:
                 file = self._files.pop(number, None)
@@ -370,8 +380,8 @@ class Segments:
 def read_last_state(folder: SegmentFolder) -> LogState:
     """Return the state in the last readable frame, or an empty state if there is none.
 
-    Blocks. Raises `Malformed` if a frame is malformed, or if none is readable although a header shows earlier writes.
-    May raise `DiskFailure`.
+    This call blocks. Raises `Malformed` if it decodes a malformed frame, or if no frame is readable although a header
+    shows earlier writes. May raise `DiskFailure`.
     """
     first = Link()
     for number in reversed(folder.numbers()):

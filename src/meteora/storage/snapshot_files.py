@@ -1,10 +1,10 @@
 """The files of a snapshot: RocksDB tables, and a manifest that describes them.
 
-    000000, 000001, ...     sorted tables of about `TABLE_BYTES` each, without duplicate keys
-    manifest                JSON, written last: position, membership, size and digest of each table, and a checksum
+    000000, 000001, ...     sorted tables of up to about `TABLE_BYTES` each, without duplicate keys
+    manifest                JSON: position, membership, size and digest of each table, and a checksum
 
 A snapshot's id is the digest of its manifest, which includes the table digests, so equal ids imply equal bytes. Two
-snapshots of the same state still differ, because RocksDB stores the creation time in each table.
+snapshots of the same state may still differ, because RocksDB stores the creation time in each table.
 
 This module fsyncs no files: the sender can create another snapshot, and the receiver verifies its copy.
 """
@@ -29,8 +29,8 @@ from meteora.storage.throttle import Throttle
 FORMAT_VERSION: Final = 1
 
 TABLE_BYTES: Final = 16 * MEBIBYTE
-"""Target table size in bytes. A table is built in memory, and finishing it holds the GIL for about 4 ms if its pairs
-are small.
+"""Target table size in bytes. A table is built in memory where possible. Finishing it then holds the GIL for about 4 ms
+if its pairs are small.
 """
 
 MAX_TABLES: Final = 1 << 20
@@ -38,7 +38,7 @@ MAX_TABLES: Final = 1 << 20
 
 RESERVED_BYTES: Final = 1 << 30
 RESERVED_SHARE: Final = 20
-"""Disk space that snapshots leave free for the log: `RESERVED_BYTES`, but at most 1/`RESERVED_SHARE` of the disk."""
+"""Space that `require_free_space` reserves for the log: `RESERVED_BYTES`, up to 1/`RESERVED_SHARE` of the disk."""
 
 DIGEST_BYTES: Final = 16
 """BLAKE2b digest size. 128 bits suffice for accidental corruption, and snapshot senders are trusted."""
@@ -137,7 +137,7 @@ def new_digest(content: bytes = b"") -> "hashlib.blake2b":
 
 
 class TablesWriter:
-    """A throttled writer that stores pairs as tables in a directory. It runs on a worker thread."""
+    """A throttled writer that stores pairs as tables in a directory. Its I/O is blocking."""
 
     def __init__(
         self,

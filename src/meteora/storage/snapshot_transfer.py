@@ -1,13 +1,14 @@
 """The disk side of snapshot transfers: reading chunks on the sender, and assembling them on the receiver.
 
 A transfer starts with the manifest. The receiver responds with a start position, and the sender sends chunks in order
-from there. After each chunk, the receiver reports the next position, which always reflects its disk. A transfer can
-therefore resume after lost or corrupt chunks, a disconnect, or a restart, as long as the sender still has the snapshot.
+from there. After each chunk, the receiver reports the next position, based on the data that it has stored. A transfer
+can therefore resume after lost or corrupt chunks, a disconnect, or a restart, as long as the sender still has the
+snapshot.
 
-Each chunk is verified on arrival. Each table is verified when complete, and only then fsynced and trusted.
+Each chunk is verified before it is stored. Each table is verified when complete, and only then fsynced and trusted.
 
 Limits: one snapshot is received at a time, and there must be space for its full size before the transfer starts.
-Leftovers from another snapshot are removed first.
+Leftovers from another snapshot count as free space, and are then removed.
 """
 
 import hashlib
@@ -34,7 +35,7 @@ from meteora.storage.snapshot_files import (
 )
 
 CHUNK_BYTES: Final = MEBIBYTE // 4
-"""Bytes per chunk: large enough for efficient disk I/O, and small enough not to delay other messages."""
+"""Default size in bytes of a full chunk, which balances efficient disk I/O against delaying other messages."""
 
 
 class Position(NamedTuple):
@@ -107,8 +108,8 @@ class SnapshotReceiver:
         self._manifest: Manifest | None = None
         self._position = Position(0, 0)
         self._verified: Manifest | None = None
-        """The snapshot whose tables before `_position` are verified. They are not reread after an interruption, because
-        that can exceed the sender's timeout, and a large transfer would then never resume.
+        """The snapshot whose tables before `_position` are verified. While this is set, resuming does not reread them.
+        Rereading can exceed the sender's timeout, and a large transfer would then never resume.
         """
         self._digest: hashlib.blake2b = new_digest()
         """The running digest of the table being received."""
@@ -116,8 +117,8 @@ class SnapshotReceiver:
     async def begin(self, manifest: Manifest) -> Position:
         """Start or resume receiving a snapshot, and return the position from which to send.
 
-        Files from any other snapshot are removed. Raises `DiskFull`, before changing any file, if the whole snapshot
-        won't fit. May raise `DiskFailure`.
+        Unless this snapshot is already being received, check the free space, then remove any other snapshot's files.
+        Raises `DiskFull` or `DiskFailure`.
         """
         if self._manifest is None or self._manifest.snapshot_id != manifest.snapshot_id:
             self._manifest = None
@@ -130,7 +131,7 @@ class SnapshotReceiver:
 
         A chunk that is out of order or fails its checksum is ignored. Raises `SnapshotDamaged` if a table doesn't match
         the manifest, in which case the sender should create a new snapshot. A table with a wrong digest is discarded
-        and must be resent. After `DiskFull` or `DiskFailure`, call `begin` again.
+        and must be resent. After `DiskFull` or `DiskFailure`, the caller must call `begin` again.
         """
         manifest = self._manifest
         ensure(manifest is not None, "received a chunk of a snapshot that has not begun")
@@ -146,7 +147,7 @@ class SnapshotReceiver:
 
     @property
     def is_complete(self) -> bool:
-        """Whether the whole snapshot is received, verified and fsynced."""
+        """Whether all tables are received, verified and fsynced."""
         return self._manifest is not None and self._position.table_number == len(self._manifest.tables)
 
     @property

@@ -14,7 +14,7 @@ class StoppedLog:
     """The log in one directory. The caller closes it."""
 
     def __init__(self, path: Path) -> None:
-        """Read and check all frames; blocks. Raises `Corruption` or `DiskFailure`."""
+        """Read and check all frames. This call blocks. Raises `Corruption` or `DiskFailure`."""
         self._path = path
         self._segments = Segments(SegmentFolder(path, read_only=True), opening=0)
         try:

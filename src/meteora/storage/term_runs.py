@@ -1,4 +1,4 @@
-"""A run-length encoding of the terms of log entries, which stays tiny even for millions of entries.
+"""A run-length encoding of the terms of log entries.
 
 Terms never decrease along a log and usually span many entries, so storing each term's first index is enough.
 """

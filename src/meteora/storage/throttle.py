@@ -30,8 +30,8 @@ next slice is extended to twice that pause, up to this limit, to keep the work f
 """
 
 URGENT_SWITCH_SECONDS: Final = 0.006
-"""Minimum GIL switch interval in seconds during urgent work, so that its slices aren't preempted. With a node's usual
-interval, a busy loop takes the GIL immediately, and the work spends most of its time waiting for a core.
+"""Minimum GIL switch interval in seconds during urgent work, so that its slices are rarely preempted. With a node's
+usual interval, a busy loop takes the GIL immediately, and the work spends most of its time waiting for a core.
 """
 
 

@@ -1,14 +1,13 @@
-"""The watermark: the number of the log's last durable write, which distinguishes a torn tail from data loss.
+"""The watermark: a lower bound on the log's last durable write, which distinguishes a torn tail from data loss.
 
 After a crash, the tail of a write-ahead log may be unreadable. That is harmless if it was never acknowledged.
 Otherwise, continuing without it would violate Raft's safety (Alagappan et al., "Protocol-Aware Recovery for
 Consensus-Based Storage", FAST 2018). The log alone can't distinguish the two cases. So each write is numbered, and a
-separate file holds the number of the latest fsynced write. A log that ends below it has lost acknowledged data.
+separate file holds the number of the latest fsynced write. A log that ends below it has lost durable data.
 
 Rule: the watermark is written only after the fsync that it records, so it is never too high and causes no false alarms.
-It isn't fsynced itself, which would double the cost of every commit. After a process kill it covers every acknowledged
-write. After a power loss it can lag by the kernel's writeback delay (about 30 seconds), and corruption of newer writes
-looks like a torn tail.
+It isn't fsynced itself, which would double the cost of every commit. It survives a process kill. After a power loss it
+can lag by the kernel's writeback delay (about 30 seconds), and corruption of newer writes looks like a torn tail.
 """
 
 import os

@@ -3,7 +3,7 @@
 Revisions order all writes, so no search is needed. A history is linearizable if three conditions hold:
 
 - Each response matches the model at its revision.
-- That revision is at least the latest revision at the time of the request.
+- That revision is at least the latest revision at the time of the request. (The checker exempts serializable reads.)
 - No two writes created the same revision.
 
 Written values are unique, so a write without a response is checked by its values: each may appear at most once.
@@ -41,7 +41,7 @@ class Answers:
         self._sent.update(_values(request))
 
     def was_refused(self, request: Request, reason: str) -> None:
-        """Record that a request had no effect, and check that a revision error was justified."""
+        """Record that a request had no effect. For a range request, check that a revision error was justified."""
         self._not_done.update(_values(request))
         if isinstance(request, rpc_pb2.RangeRequest) and "required revision" in reason:
             model = self._replay.model
@@ -83,7 +83,7 @@ class Answers:
         return response if whole is request else _answer_in(response.responses[0])
 
     def check_values(self) -> None:
-        """Check at the end of a run that no write was applied twice, and no rejected write was applied."""
+        """Check at the end of a run that no recorded put was applied twice, and no rejected put was applied."""
         model = self._replay.model
         if model is None:
             return
@@ -187,7 +187,7 @@ def _has_changed(response: Response) -> bool:
 
 
 def _values(request: Request) -> Iterator[bytes]:
-    """Yield the values that a request may write."""
+    """Yield the new values that a request may write."""
     match request:
         case rpc_pb2.PutRequest() if not request.ignore_value:
             yield request.value

@@ -45,7 +45,7 @@ class _Client(NamedTuple):
 
 
 class Context:
-    """The subset of `ServerCall` that the policy and the services use."""
+    """A minimal substitute for `ServerCall` in simulated calls."""
 
     def __init__(self, metadata: Metadata, deadline: float | None) -> None:
         """Create a context. `deadline` is a time on the machine's clock, or None for no deadline."""

@@ -1,6 +1,7 @@
 """The real asyncio client, running in a simulated process on the simulated network.
 
-Streams behave like TCP: messages are never lost or reordered, and a connection closes after a keepalive timeout.
+Streams behave like TCP: an open connection neither loses nor reorders messages, and it closes after a keepalive
+timeout.
 """
 
 import asyncio

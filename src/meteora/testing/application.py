@@ -17,7 +17,7 @@ from meteora.testing.invariants import Violation
 from meteora.testing.logins import PASSWORD, USER
 
 PREFIX: Final = b"x/"
-"""The application's key prefix. Other clients read and watch these keys, but never write them."""
+"""The application's key prefix."""
 
 KEYS: Final = 8
 THINK_SECONDS: Final = 1.5
@@ -41,7 +41,7 @@ class Application:
         self.client = SimulatedClient(apis, self.process, username=USER, password=PASSWORD)
         self._numbers = count()
         self._revision = 0
-        """The latest revision of a single put, or fencing token of a lock, that the client received."""
+        """The latest nonzero revision or fencing token that `_note` has checked."""
         self._is_stopping = False
         self._mirror: AsyncMirror | None = None
         self._mirroring = run_in(self.process, self._keep_mirror())

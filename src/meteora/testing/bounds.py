@@ -1,6 +1,6 @@
 """Lowered keyspace and watch limits, so that even a small run reaches them constantly.
 
-All nodes of a run use the same limits, because the stored data depends on them.
+All nodes of a run use the same limits, because the stored data depends on some of them.
 """
 
 from collections.abc import Iterator

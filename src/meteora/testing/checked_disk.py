@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 
 class CheckedLogWriter(LogWriter):
-    """A log writer that checks the invariants before each write."""
+    """A log writer that checks the invariants before it persists entries, a hard state or a base."""
 
     def __init__(  # noqa: PLR0917  extends `LogWriter`
         self,

@@ -1,11 +1,11 @@
 """Clients that read and write a few keys, retry like the real client, and record their results.
 
 A retried write keeps its request id, and is flagged as a retry after an attempt with an unknown outcome. Anonymous
-clients send no request ids, so they do not retry after such an attempt. Each operation ends with the outcome that a
-user would see: applied, definitely not applied, or unknown.
+clients send no request ids, so they do not retry a write after such an attempt. Each operation ends with the outcome
+that a user would see: applied, definitely not applied, or unknown.
 
 A client with `is_crowd` simulates many short-lived clients with one write each. Occasionally one of them delays a retry
-until the state machines have evicted its session.
+until the state machines have probably evicted its session.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ from meteora.testing.loop import Process
 from meteora.testing.network import ConnectionRefused
 
 OPERATION_SECONDS = 6.0
-"""Seconds after which an operation is no longer retried."""
+"""Seconds after which the workload stops retrying an operation, except for a delayed retry (`SLEEPER_RATE`)."""
 
 ATTEMPT_SECONDS = (0.2, 3.0)
 """Minimum and maximum timeout of one attempt, in seconds."""
@@ -34,15 +34,15 @@ CROWD_THINK_SECONDS = 1.0
 """Mean think time of short-lived clients in seconds. It makes session eviction during a request unlikely."""
 
 SLEEPER_RATE = 0.1
-"""Probability that a short-lived client delays a retry until its session is evicted. Only one waits at a time."""
+"""Probability that a short-lived client waits for session eviction and then retries. Only one waits at a time."""
 
 Serve = Callable[[Machine], Awaitable[bytes | None]]
 
 VALUE_BYTES = (0, 100, 3_000, 100_000)
-"""Choices for the size of a client's large values, in bytes. The last would permanently fill a small store."""
+"""Choices for the padding of a client's large values, in bytes. The last would permanently fill a small store."""
 
 PAUSE_SECONDS = 0.1
-"""Maximum seconds between attempts."""
+"""Upper bound in seconds of the random backoff between attempts."""
 
 THINK_SECONDS = (0.15, 0.5, 1.5)
 """Choices for the mean seconds between the operations of one user."""
@@ -79,7 +79,7 @@ class _Series:
 
 
 class Client:
-    """A client whose concurrent users share one client id. With `is_crowd`, each write has a new id."""
+    """A client with concurrent users. They share one client id, unless the client is anonymous or has `is_crowd`."""
 
     def __init__(self, cluster: Cluster, number: int, history: History, keys: int, *, is_crowd: bool = False) -> None:
         self.number = number

@@ -121,7 +121,7 @@ class Machine:
         self.peers_to_ask: Sequence[str] = ()
         """The peer addresses that the node was last started with."""
         self.starts_without_peers = False
-        """Whether the node starts without peer addresses (`-p` or `--initial-cluster`)."""
+        """Whether to omit the peer addresses (`-p` or `--initial-cluster`) even when starting with `joins`."""
         self.release = cluster.first_release
         """The release that the machine runs."""
 
@@ -310,7 +310,7 @@ class Machine:
         self.directory.is_removed, self.directory.successor = True, None
 
     def replace_disk(self, *, auto_replace: bool = False) -> None:
-        """Give the machine an empty disk, and set `Directory.auto_replace` on it."""
+        """Give the machine an empty data directory with the given `auto_replace` setting."""
         self.use(self._new_directory())
         self.directory.auto_replace = auto_replace
 
@@ -377,7 +377,7 @@ class Machine:
         return self._stop
 
     def stall_seconds(self) -> float:
-        """Return the database's write delay: infinite during a write stall, otherwise 0."""
+        """Return the database's write delay: infinite during a write stall on a running node, otherwise 0."""
         # Never stall during startup, when the node waits for its database without advancing simulated time.
         return inf if self.node is not None and self.stall_until > self._cluster.loop.now else 0.0
 
@@ -491,7 +491,7 @@ class Cluster:
         return machine
 
     def new_empty_cluster(self) -> "Cluster":
-        """Return a new cluster with the same network, settings and addresses. Its machines are down, without data."""
+        """Return a new cluster with the same network, conditions and addresses. Its machines are down and empty."""
         other = copy(self)
         other.invariants = Invariants()
         other.keyspace = Replay(other.invariants.fail)

@@ -1,6 +1,6 @@
 """The settings and disasters of a run, chosen from its seed, because many bugs need a combination of features.
 
-Each condition has its own checks:
+These conditions have their own checks:
 
 - Auth: a token in use works on every node, and an unused token expires. Read-only and write-only users are denied other
   access. A new member serves no unauthenticated read.
@@ -30,9 +30,9 @@ class Conditions:
     """The conditions of a run with etcd API clients. The defaults mean no auth, space limit or disaster."""
 
     token_seconds: float = 0.0
-    """Seconds that a token is valid; 0: auth stays disabled."""
+    """Token TTL in seconds; 0: auth stays disabled."""
     quota_bytes: int = 0
-    """Quota of each node; 0: none."""
+    """The value of `NodeConfig.quota_bytes` for all nodes."""
     disk_bytes: int = 0
     """The state size in bytes at which a disk is low on space; 0 means unlimited."""
     history_seconds: float = 0.0
@@ -41,11 +41,11 @@ class Conditions:
     """Size of the application's large values, in bytes."""
     disasters: tuple[Disaster, ...] = ()
     bootstraps_again: bool = False
-    """Whether a voter loses its disk at the end of the run and bootstraps a second cluster."""
+    """Whether a voter loses its disk and bootstraps a second cluster, if the cluster can spare a voter."""
 
     @property
     def space_bytes(self) -> int:
-        """The state size in bytes at which the cluster rejects puts; 0 means unlimited."""
+        """The run's space limit in bytes, from the quota or the small disk; 0 if it has neither."""
         return self.quota_bytes or self.disk_bytes
 
     @classmethod

@@ -107,7 +107,7 @@ class SimulatedBatch(WriteBatch):
 
 
 class SimulatedScan(Scan):
-    """A scan over the pairs that a `SimulatedDatabase` held when the scan was created."""
+    """A scan over a fixed sequence of pairs."""
 
     __slots__ = ("_left",)
 

@@ -1,7 +1,7 @@
 """Data directory faults: an operator copies a directory, restores a stale copy, or loses a directory.
 
-Only one of these faults is active at a time, and a cluster can detect or survive each. A stale copy starts only when
-all peers can tell that it is stale. A lost directory reappears if the cluster fails to replace the member.
+Only one of these faults is active at a time, and a cluster can detect or survive each. `roll_back` starts a stale copy
+only after all peers can tell that it is stale. A lost directory reappears if the cluster fails to replace the member.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ REPLACE_SECONDS: Final = 12.0
 
 
 class DirectoryFaults:
-    """Data directory faults. Each public method injects at most one fault and returns when it is over."""
+    """An injector of data directory faults, which runs one scenario at a time."""
 
     def __init__(self, cluster: Cluster, outages: Outages) -> None:
         self._cluster = cluster
@@ -111,7 +111,7 @@ class DirectoryFaults:
         self._cluster.faults["stale copy stopped"] += not machine.is_up
 
     async def _replace(self, machine: Machine, damaged: Directory | None) -> None:
-        """Start a member with `--auto-replace`, on a corrupt or empty directory."""
+        """Start a member with `--auto-replace`, on a stale, corrupt or empty directory."""
         old = machine.directory
         machine.kill()
         if damaged is None:
@@ -142,7 +142,7 @@ class DirectoryFaults:
             machine.start()
 
     async def _until(self, holds: Callable[[], bool], seconds: float = LONGEST_SECONDS) -> bool:
-        """Wait up to `seconds` for a condition, and return whether it holds."""
+        """Poll a condition until it holds or `seconds` have passed, and return whether it holds."""
         ends_at = self._cluster.loop.now + seconds
         while not holds() and self._cluster.loop.now < ends_at:  # noqa: ASYNC110  time is simulated
             await asyncio.sleep(10 * POLL_SECONDS)
@@ -150,7 +150,7 @@ class DirectoryFaults:
 
 
 def _damaged(copy: Directory, machine: Machine) -> Directory:
-    """Return `copy` if its node has marked it as stale, or else a new copy of the directory without its log."""
+    """Return `copy` if it is marked as stale and not as removed, or else a new copy without its log."""
     identity = read_identity(copy.disk.root)
     if identity is not None and identity.claimed and not copy.is_removed:
         return copy

@@ -37,7 +37,7 @@ class _Backup(NamedTuple):
 
 
 class Disasters:
-    """The backups of a run, and the clusters that replace lost ones."""
+    """A helper that takes backups and replaces lost clusters."""
 
     def __init__(self) -> None:
         self._backups: list[_Backup] = []
@@ -115,7 +115,7 @@ def _recover(old: Cluster, new: Cluster, first: Machine) -> bool:
 
 
 def _check_kept_revisions(old: Model | None, new: Model | None) -> None:
-    """Raise `Violation` if a recovered key has a revision that the old cluster assigned to another write."""
+    """Raise `Violation` if a recovered key has a revision at which the old cluster changed only other keys."""
     if old is None or new is None:
         return
     for key, pair in new.history[new.revision].items():
