@@ -85,7 +85,7 @@ async def by_lock_service(client: SimulatedClient, machine: Machine, ttl_seconds
         response = await calls.pool.send(machine.kv_address, LOCK, lambda: request, WAIT_SECONDS)
         claim = None if isinstance(response, Failure) else await client.entry(response.key)
         if claim is None:
-            raise NotApplied("the Lock service did not grant the lock")
+            raise NotApplied("could not confirm that the Lock service granted the lock")
         lease.check()
         yield AsyncLock(calls, "lock", lease, claim.created, claim.key)
 
