@@ -5,14 +5,14 @@ Each rule models behaviour that a real disk may show:
 - A power loss keeps any subset of the log blocks written since the last sync (`BlockFolder`). The log must then match
   its state before these writes or after one of them.
 - A power loss may undo a rename until its directory is fsynced (`BlockFolder`, `Renames`).
-- A sync may be slow or fail. After a failure, the contents are unknown until the next start, and a further write
+- A sync may be slow or fail. After a failure, the contents are unknown until the next start, and a further log write
   violates an invariant (`meteora.testing.invariants`).
-- A full disk rejects writes and flushes, but keeps its data.
+- A full disk rejects log writes, snapshot writes and flushes, but keeps its data.
 - A read may return a flipped bit.
 - The state machine's database has no write-ahead log: a crash reverts it to some batch at or after its last flush.
 - Snapshots are real files in a temporary directory. A crash may truncate or corrupt them, so they must be verified.
-- The power may fail, or the process may die, at any disk step, even inside a function. The disk then keeps its state at
-  that step, regardless of the function's cleanup code.
+- The power may fail, or the process may die, at any disk step, even inside a function. The crash then starts from the
+  disk's state at that step, regardless of the function's cleanup code.
 
 The models in `meteora.testing.databases` read and write this disk.
 """
@@ -314,7 +314,7 @@ class Disk:
             raise DiskFailure("simulated: a flush failed")
 
     def write_file(self) -> None:
-        """Take the disk step that precedes a snapshot file write. Raises `DiskFull`."""
+        """Take the disk step that precedes a snapshot file write or a new database. Raises `DiskFull`."""
         self.step()
         if self.is_full:
             raise DiskFull("simulated: no space left")
@@ -418,9 +418,9 @@ def apply_batch(batch: Sequence[PairOrKey], pairs: dict[bytes, bytes]) -> None:
 
 
 class SimulatedThread(DiskThread):
-    """A `DiskThread` without a real thread. Each job takes simulated disk time while the loop keeps running.
+    """A `DiskThread` without a real thread. Until `close`, queued jobs take simulated disk time.
 
-    As on a real thread, jobs run one at a time in submission order, even if the caller has stopped waiting.
+    As on a real thread, queued jobs run one at a time in submission order, even if the caller has stopped waiting.
     """
 
     def __init__(self, disk: Disk, random: Random) -> None:

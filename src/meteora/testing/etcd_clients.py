@@ -35,7 +35,7 @@ ATTEMPT_SECONDS: Final = (0.2, 5.0)
 """Minimum and maximum timeout of one attempt, in seconds."""
 
 RETRY_SECONDS: Final = 6.0
-"""Seconds after which a write is no longer retried."""
+"""Seconds after a write's start from which a failed attempt is not retried."""
 
 PAUSE_SECONDS: Final = 0.1
 """Maximum seconds between attempts."""

@@ -45,7 +45,7 @@ class EtcdUsers:
         return all(watcher.is_complete() for watcher in self._watchers)
 
     async def read_everywhere(self) -> None:
-        """Read the oldest and the latest revision at each node."""
+        """Read all keys at each running node, at the compacted revision (if any) and at the latest."""
         keyspace = self._cluster.keyspace
         assert keyspace.model is not None
         for machine in self._cluster.running():

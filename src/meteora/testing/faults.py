@@ -1,7 +1,7 @@
 """The fault schedule of a simulated run, derived from the seed.
 
-Each seed enables a random subset of the fault kinds, at random rates. Some runs therefore test a single kind, and
-others combine many.
+By default, a seed enables a random subset of the fault kinds, at random rates. Some runs therefore test a single kind,
+and others combine many.
 """
 
 import asyncio
@@ -93,7 +93,7 @@ class Nemesis:
         self._pause_seconds = pause_seconds if only else self._random.choice([0.3, 1.0, 3.0])
 
     async def run_for(self, seconds: float) -> None:
-        """Inject faults for `seconds`, then wait for the transient ones to end."""
+        """Inject faults for `seconds`, then wait for their tasks to finish."""
         breaking = asyncio.ensure_future(self.run())
         await asyncio.sleep(seconds)
         await self.stop()
@@ -117,7 +117,7 @@ class Nemesis:
         task.result()
 
     async def stop(self) -> None:
-        """Stop injecting faults, and wait for the transient ones to end."""
+        """Stop injecting faults, and wait for their tasks to finish."""
         self._is_stopping = True
         while self._tasks:
             await asyncio.wait(self._tasks)

@@ -1,4 +1,4 @@
-"""Client histories: every operation with its call time and return time.
+"""Client histories: operations with their call times and return times.
 
 Times can come from any monotonic source that all clients share, such as a clock or a counter. An operation with an
 unknown outcome never returns: it may take effect at any time after its call.

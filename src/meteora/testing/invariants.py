@@ -1,18 +1,20 @@
 """The invariants of a simulated run (Raft paper, figure 3), checked throughout the run.
 
 The checker observes the nodes' messages, disks, applied entries and Raft state. It counts quorums itself, because
-`meteora.raft.quorum` is under test. A violation is raised immediately, so the run stops at the first wrong step.
+`meteora.raft.quorum` is under test. A violation is raised as soon as it is detected.
 
 - Election safety: a term has at most one leader, and no other node sends leader messages in it.
 - A leader has the votes of a quorum. A joint configuration requires both majorities.
 - Log matching: entries with the same index and term are identical, and so are all entries before them.
-- Leader completeness: a new leader's log holds all entries committed in earlier terms.
-- State machine safety: no two nodes apply different entries at an index, and no node skips an entry.
-- Applied entries are committed, and committed entries are in the log.
+- Leader completeness: a new leader has all entries committed in earlier terms.
+- State machine safety: no two nodes apply different entries at an index, and no node skips an entry except through a
+  snapshot.
+- Applied entries are committed, and the commit index does not exceed the last log index.
 - Entries that a leader commits are durable on a quorum, and the last of them is from its own term (figure 8).
-- A node votes once per term. It sends a vote or acknowledges an entry only after making it durable.
+- A node votes for at most one candidate per term. It sends a vote or acknowledges an entry only after making it
+  durable.
 - A leader proposes a membership change only after applying the previous one.
-- A node does not write to a failed disk until it restarts.
+- After a log write or sync fails, a node does not write to its log until it restarts.
 - After a power loss, the log opens, matches its state after some write, and contains all synced writes.
 - The term, commit index and applied index never decrease while a node runs. A durable term survives a restart.
 - An acknowledged write with a request id was applied exactly once.
@@ -20,7 +22,8 @@ The checker observes the nodes' messages, disks, applied entries and Raft state.
 - A snapshot contains only committed entries, and replaces only an older state.
 - The same applied index implies a byte-identical state and the same membership, even after a snapshot or a crash.
 
-At the end of a run, when all members have applied the whole log, their states and logs must match.
+At the end of a run, when all members have applied the whole log, their states and the overlapping parts of their logs
+must match.
 """
 
 from bisect import bisect_left
@@ -100,7 +103,7 @@ class Invariants:
         """The name of the node that sent leader messages in each term."""
         self._votes: dict[tuple[str, int], int] = {}
         self._supporters: dict[tuple[int, int], set[int]] = {}
-        """The ids of the nodes that voted for a candidate, by term and candidate."""
+        """The ids of the other nodes that voted for a candidate, by term and candidate."""
         self._entries: dict[tuple[int, int], tuple[int, Entry]] = {}
         """The entries that nodes have submitted to their logs, as (previous term, entry) by (index, term)."""
         self._writers: set[str] = set()
@@ -108,9 +111,9 @@ class Invariants:
         self._committed: list[int] = [0]
         """Terms of the committed entries, by index."""
         self._committed_in: list[int] = [0]
-        """The term in which each entry was committed, by index."""
+        """The highest term in which an entry up to each index was first seen committed."""
         self._applied: list[Entry] = [Entry(0, 0)]
-        """All applied entries, by index."""
+        """The applied entries by index, with placeholders up to the initial base."""
         self._positions: dict[str, int] = {}
         """The last index that each state machine has applied."""
         self._results: dict[int, tuple[Applied, ...]] = {}
@@ -162,7 +165,7 @@ class Invariants:
     # After every step
 
     def check_member(self, member: Member) -> None:
-        """Check a node's current state against all earlier observations."""
+        """Check a node's current Raft state against earlier observations."""
         log = member.log
         self._ensure(
             log.applied <= log.committed <= log.last_index,

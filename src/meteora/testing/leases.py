@@ -1,8 +1,9 @@
 """The lease scenario: under faults, no lease may expire early, and every abandoned lease must expire.
 
 Owners send requests to random machines, with a bias toward stale leaders. Each successful grant or renewal guarantees
-that the lease lasts for its full TTL from the time of the request, reduced by the maximum clock skew. Most renewals set
-`is_routine`, so nodes may batch them. Groups of leases are revoked together, so their entries share fsyncs.
+that the lease, unless revoked, lasts for its full TTL from the time of the request, reduced by the maximum clock skew.
+Most renewals set `is_routine`, so nodes may batch them. Groups of leases are revoked together, so their entries can
+share fsyncs.
 """
 
 import asyncio
@@ -60,7 +61,7 @@ POLL_SECONDS: Final = 0.02
 ASK_SECONDS: Final = 0.05
 """Seconds between rounds of renewals at a stale leader. Regular owners rarely hit that short window."""
 TIMEOUT_SECONDS: Final = 30.0
-"""Seconds within which a healthy cluster must make progress."""
+"""Base timeout in seconds for progress in a healthy cluster."""
 
 T = TypeVar("T")
 
@@ -83,7 +84,7 @@ def lease_story(seconds: float) -> Story:
 
 
 async def _depose(cluster: Cluster, seconds: float) -> None:
-    """Repeatedly partition the leader and slow its clock, so that it steps down long after a new election."""
+    """Repeatedly make the leader stale with a partition and a slow clock, unless lease reads are on."""
     # Lease reads do not tolerate this much clock skew.
     end = 0.0 if cluster.lease_reads else cluster.loop.now + seconds
     while cluster.loop.now < end:
@@ -127,7 +128,7 @@ class Owners:
         self._promised: dict[int, tuple[int, float]] = {}
         """For each lease, the index of its grant and the true time until which it must exist."""
         self._left: set[int] = set()
-        """Leases whose owners stop renewing them, because a renewal was sent to a stale leader."""
+        """Leases whose owners stop renewing them, because they were chosen to probe a stale leader."""
         self._apis = Apis(cluster)
         self.renewals = 0
         """Number of acknowledged renewals of tracked leases."""
@@ -171,7 +172,7 @@ class Owners:
                 await asyncio.gather(*map(self._renew_soon, self._promised))
 
     async def _renew_soon(self, lease: int) -> None:
-        """Renew after a short random delay, so that a node queues the renewal behind another one."""
+        """Renew after a short random delay, so that a node may queue the renewal behind another one."""
         await asyncio.sleep(self._random.uniform(0, ASK_SECONDS))
         await self._renew(lease)
 
@@ -275,7 +276,7 @@ class Owners:
 
 
 async def _attach_and_revoke(leases: list[int], machine: Machine) -> list[int]:
-    """Attach a key to each lease and revoke it, all in one loop iteration. Return the revoked leases."""
+    """Submit a put and a revocation for each lease, all concurrently. Return the revoked leases."""
     keyspace = node_of(machine).keyspace
 
     async def end(lease: int) -> bool:

@@ -6,11 +6,11 @@ checked separately.
 
 The search follows Wing and Gong (1993), with Lowe's memoization (2017). It linearizes any operation that was called
 before the earliest pending return, backtracks at a dead end, and never visits a state twice. Three safe pruning rules
-keep dozens of overlapping operations from taking exponential time:
+reduce the exponential cost of overlapping operations:
 
-- A get that matches the current value is linearized immediately.
-- Puts whose values no get reads are linearized just before the next write.
-- Among writes of the same value, the first to return is linearized first.
+- A pending get that matches the current value is linearized immediately.
+- Pending puts whose values no get reads are linearized just before the next write.
+- Among pending writes of the same value, the first to return is linearized first.
 
 A write with an unknown outcome may take effect at any time after its call. Placing it last is equivalent to never
 applying it. Such writes are common, so two more rules avoid trying them at every position:
@@ -34,7 +34,7 @@ class _State(NamedTuple):
     """A search state. Operations are numbered in call order."""
 
     called: int
-    """The number of operations that are linearized or pending."""
+    """The number of operations with a known outcome that are linearized or pending."""
     pending: tuple[int, ...]
     """The operations that may be linearized next."""
     used: int
@@ -50,7 +50,7 @@ class Verdict:
     key: bytes | None = None
     """The first key whose operations can't be ordered."""
     stuck: tuple[Operation, ...] = ()
-    """The operations on that key that remained unordered where the search got furthest."""
+    """That key's completed operations that remained unordered where the search got furthest."""
 
     def __str__(self) -> str:
         if self.is_linearizable:
@@ -94,7 +94,7 @@ class _Search:
         self._read = {each.value for each in self.known if each.kind is OperationKind.GET}
 
     def after_gets(self, state: _State) -> _State:
-        """Return the state after all gets that match its value. Operations overlap if they share an instant."""
+        """Return the state after the matching gets that can come next. Operations that share an instant overlap."""
         known, called, pending = self.known, state.called, list(state.pending)
         while True:
             pending = [n for n in pending if known[n].kind is not OperationKind.GET or known[n].value != state.value]
@@ -105,7 +105,7 @@ class _Search:
             called += 1
 
     def after_writes(self, state: _State) -> Iterator[_State]:
-        """Yield the state after each possible next write, earliest return first."""
+        """Yield the state after each next write that the pruning rules allow, earliest return first."""
         by_return = sorted(state.pending, key=lambda number: self.known[number].returned_at)
         writes = {n: _value_after(self.known[n]) for n in by_return if self.known[n].kind is not OperationKind.GET}
         rest = tuple(n for n in state.pending if n not in writes or writes[n] in self._read)

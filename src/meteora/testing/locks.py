@@ -1,8 +1,8 @@
 """The lock scenarios: under faults, a lock must never have more holders than it allows.
 
 Each holder is a real client in its own process, which is paused and partitioned like the nodes. Holders other than
-readers increment a counter with writes that the lock guards. An observer watches the counter, and must see each value
-exactly once.
+readers increment a counter with writes that the lock guards. An observer watches the counter, and must see its values
+without gaps or repeats.
 """
 
 import asyncio

@@ -90,13 +90,13 @@ class BlockFolder(SegmentFolder):
     """The files of one log. They outlive processes."""
 
     def __init__(self, path: Path, hooks: Hooks = Hooks()) -> None:  # noqa: B008  immutable
-        """Create an empty in-memory folder. `path` is used only to name the files."""
+        """Create an empty in-memory folder whose file paths start with `path`."""
         super().__init__(path)
         self._hooks = hooks
         self.files: dict[Path, BlockFile] = {}
         """The files as a process sees them."""
         self._durable: dict[Path, BlockFile] = {}
-        """The files at the last fsync of the directory."""
+        """The files by their durable names."""
         self._changes: list[tuple[BlockFile, Path | None]] = []
         """The files renamed or removed since the last directory fsync, each with its new name or None."""
 

@@ -91,7 +91,7 @@ async def read_at_new_members(apis: Apis) -> None:
 
 
 async def check_stale_password(apis: Apis) -> None:
-    """Raise `Violation` if a client that repeats a wrong password delays one that has the right password."""
+    """Raise `Violation` if repeating one wrong password makes a node throttle the right password."""
     pool = SimulatedPool(apis, apis.cluster.loop.outside)
     endpoint = apis.cluster.random.choice(apis.cluster.running()).kv_address
 

@@ -7,10 +7,10 @@ Rules:
 - Every callback belongs to the process in whose context it was scheduled, as do the tasks and timers that it creates. A
   paused process defers its callbacks until it resumes, and a killed process never runs them.
 - "True time" is the global virtual time. Each process also has a local clock with its own origin and rate, which
-  `time()` and timers use. A local clock can jump ahead, and it stops while the machine is suspended.
+  `time`, `call_later` and `call_at` use. A local clock can jump ahead, and it stops while the machine is suspended.
 
-A loop without callbacks or timers is deadlocked. A loop that runs too many steps without advancing the clock is
-livelocked. Both are failures of the simulated system.
+A loop without callbacks or timers is deadlocked. A loop that runs too many steps without firing a timer is livelocked.
+Both are failures of the simulated system.
 """
 
 import asyncio
@@ -28,7 +28,7 @@ from contextvars import Context, ContextVar, copy_context
 from typing import Any, TypeVar, TypeVarTuple
 
 MAX_STEPS_AT_ONE_INSTANT = 100_000
-"""Maximum number of callbacks before the clock must advance. This is far above any legitimate burst."""
+"""Number of consecutive callbacks, with no timer firing, above which the loop reports a livelock."""
 
 _BY_TRUE_TIME = -math.inf
 """The `when` value that marks a timer as running on true time, independent of process clocks."""
@@ -59,7 +59,7 @@ class Process:
     )
 
     def __init__(self, loop: "SimulatedLoop", name: str, clock_base: float, clock_rate: float) -> None:
-        """Use `SimulatedLoop.new_process`."""
+        """Create a process. Callers should use `SimulatedLoop.new_process`."""
         self._loop = loop
         self.name = name
         self.after_step: Callable[[], None] | None = None
@@ -91,7 +91,7 @@ class Process:
         self._set_clock(self.local_time(), rate)
 
     def jump(self, seconds: float) -> None:
-        """Move the clock forward. Timers that become due fire immediately."""
+        """Move the clock forward, and reschedule the process's timers."""
         self._set_clock(self.local_time() + seconds, self.clock_rate)
 
     def _set_clock(self, local_time: float, rate: float) -> None:
@@ -110,7 +110,7 @@ class Process:
         self.is_paused = True
 
     def resume(self) -> None:
-        """Resume the process, like SIGCONT. Deferred callbacks run in order."""
+        """Resume the process, like SIGCONT, and requeue its deferred callbacks."""
         self.is_paused = False
         held, self._held = self._held, []
         for handle in held:
@@ -135,7 +135,7 @@ class SimulatedLoop(AbstractEventLoop):
         self.now = 0.0
         """The true time, in seconds since the start."""
         self.epoch_seconds = 1.8e9
-        """The wall clock at the true time 0: January 2027."""
+        """The wall clock at true time 0, in seconds since 1970. The default is in January 2027."""
         self.steps = 0
         self._last_step_of_instant = MAX_STEPS_AT_ONE_INSTANT
         self._ready: deque[tuple[Process, Handle]] = deque()

@@ -10,7 +10,7 @@ from meteora.testing.outages import LONGEST_SECONDS, Outages
 STOP_POLL_SECONDS = 0.1
 
 CHANGED_CLOCK_SKEW = 0.1
-"""Maximum deviation of a changed clock's rate from true time, as a fraction."""
+"""Maximum deviation from 1 of a clock rate that `change_clock` sets."""
 
 
 class MachineFaults:
@@ -22,11 +22,11 @@ class MachineFaults:
         self._outages = outages
 
     async def kill(self) -> None:
-        """Kill a machine, and restart it later."""
+        """Kill a machine, and restart it later unless it was removed."""
         await self._outages.kill_for(self._outages.any_machine(), self._outages.random_duration())
 
     async def kill_many(self) -> None:
-        """Kill a random number of machines at once, possibly all, and restart them later."""
+        """Kill a random number of machines at once, possibly all, and later restart those not removed."""
         machines = list(self._cluster.machines.values())
         chosen = self._random.sample(machines, self._random.randint(1, len(machines)))
         seconds = self._outages.random_duration()
@@ -41,7 +41,7 @@ class MachineFaults:
         await self._outages.kill_for(machine, self._outages.random_duration())
 
     async def restart(self) -> None:
-        """Stop a node gracefully, and restart it."""
+        """Stop a node gracefully, and restart it unless it was removed."""
         machine = self._outages.any_machine()
         machine.stop()
         await asyncio.sleep(self._outages.random_duration())

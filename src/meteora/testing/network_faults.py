@@ -15,7 +15,7 @@ class NetworkFaults:
         self._outages = outages
 
     async def cut_one_way(self) -> None:
-        """Drop the packets from one machine to another for a while."""
+        """Drop the packets from a random sender to a random receiver for a while."""
         await self._outages.cut(
             {(self._outages.any_machine().raft_address, self._outages.any_machine().raft_address)},
             self._outages.random_duration(),

@@ -82,7 +82,7 @@ class SimulatedNodeDisk(NodeDisk):
 
     @contextmanager
     def opened_log(self, applied_index: int = 0) -> Iterator[RaftLog]:
-        """Open the log for the block. Corruption is a violation unless a corrupt read was injected."""
+        """Open the log for the block. Corruption on opening is a violation unless it was injected."""
         machine, cluster = self._machine, self._cluster
         # Like `RaftLog.open`. This also fsyncs an identity file rename that a killed process left unsynced.
         make_directory(self.directory.raft_path)

@@ -56,7 +56,7 @@ class NodeProcess:
         task.add_done_callback(ended)
 
     async def _run(self, joins: bool) -> None:
-        """Run the node. With `--auto-replace` and peer addresses, restart it after data corruption."""
+        """Run the node. With `--auto-replace` and peer addresses, retry if `_serve` raises one of `DAMAGES`."""
         damage: MeteoraError | None = None
         while True:
             try:

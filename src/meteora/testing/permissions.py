@@ -1,4 +1,4 @@
-"""Random requests that exceed their user's permissions, and must always be rejected."""
+"""Random requests that exceed their user's permissions."""
 
 from collections.abc import Iterator
 from random import Random

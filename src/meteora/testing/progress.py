@@ -15,7 +15,7 @@ RECOVERY_SECONDS: Final = 60.0
 """Seconds allowed for joins, elections and catching up."""
 
 FREEING_SECONDS: Final = 20.0
-"""Seconds allowed for a full store to accept puts again after a delete."""
+"""Seconds allowed for a store to free space after a delete, and again for the final put."""
 
 SHORT_LEASE_SECONDS: Final = 10
 """Maximum TTL, in seconds, of the leases whose expiry a run waits for."""
@@ -26,7 +26,7 @@ QUIET_SECONDS: Final = 2.0
 """Seconds for which an idle cluster must write nothing."""
 
 IDLE_STEPS: Final = 150
-"""Callbacks allowed per second and node in an idle cluster: twice the number for ticks and heartbeats."""
+"""Base number of callbacks allowed per second and node in an idle cluster, for ticks and heartbeats."""
 
 IDLE_STEPS_PER_PEER: Final = 4
 """Additional callbacks per second for each peer, whose staleness check needs a heartbeat round."""
@@ -49,7 +49,7 @@ async def finish(cluster: Cluster, work: Awaitable[None], what: str, seconds: fl
 
 
 async def check_puts(cluster: Cluster, application: Application) -> None:
-    """Check that the application's puts work, also after it has filled the store and deleted its keys."""
+    """Check that the application's puts work. If space is limited, first fill the store and free it."""
     process = application.process
     if cluster.conditions.space_bytes:
         await finish(cluster, run_in(process, application.delete_all()), "delete")
@@ -65,7 +65,7 @@ def _has_space(cluster: Cluster) -> bool:
 
 
 async def check_idle(apis: Apis) -> None:
-    """Check that abandoned leases expire, background work finishes, and the cluster and its clients go idle."""
+    """Check that short leases expire, background work finishes, and the cluster and its clients go idle."""
     cluster = apis.cluster
 
     def have_leases_ended() -> bool:

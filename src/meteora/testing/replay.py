@@ -28,7 +28,7 @@ class Replay:
         self.model: Model | None = None
         """The reference model; None until the feature level supports revisions."""
         self.undos = 0
-        """Number of acknowledged undos that were checked against the model."""
+        """Number of acknowledged undos that created a revision and were checked against the model."""
         self._index = 0
         """The index of the last applied entry."""
         self._values: dict[bytes, bytes] = {}

@@ -22,7 +22,7 @@ class ReplicationFaults:
         self._operator = operator
 
     async def topple(self) -> None:
-        """Kill or partition several leaders in succession, each while it has uncommitted entries."""
+        """Try to kill or partition several leaders in succession, each while it has uncommitted entries."""
         falls: list[asyncio.Task[None]] = []
         for _ in range(self._random.randint(2, 6)):
             leader = await self._leader_with_uncommitted()
@@ -33,9 +33,9 @@ class ReplicationFaults:
         await asyncio.gather(*falls)
 
     async def answer_late(self) -> None:
-        """Partition the leader while responses to it are delayed, so that some arrive after a new election.
+        """Partition the leader while responses to it are delayed, so that some may arrive after a new election.
 
-        The delayed responses include those that confirm a read.
+        The delay also applies to responses that confirm a read.
         """
         leader, late = self._cluster.leader(), self._cluster.network.late_answer_seconds
         if leader is None or late:
@@ -81,7 +81,7 @@ class ReplicationFaults:
             await asyncio.sleep(self._random.uniform(0.01, 0.1))
 
     async def hand_over_deaf(self) -> None:
-        """Transfer leadership while the old leader receives nothing from its peers, and keep reading from it."""
+        """Request a leadership transfer, drop the leader's incoming peer traffic, and keep reading from it."""
         leader = self._cluster.leader()
         if leader is not None:
             _, back = self._outages.ways(leader)
@@ -89,7 +89,7 @@ class ReplicationFaults:
             await asyncio.gather(self._outages.cut(back, DEAF_SECONDS), handing, self._read_often(leader))
 
     async def restart_followers(self) -> None:
-        """Partition the leader, restart all other nodes, and make them campaign immediately."""
+        """Partition the leader, restart the other members, and make the eligible ones campaign."""
         leader = self._cluster.leader()
         if leader is None:
             return

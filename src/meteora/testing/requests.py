@@ -20,7 +20,7 @@ LEASES: Final = 3
 """Number of recent leases that a client keeps using."""
 
 PADDING_BYTES: Final = (0, 0, 0, 100, 3_000)
-"""Choices for a value's padding in bytes. Large values are stored out of line."""
+"""Choices for a value's padding in bytes."""
 
 _TARGETS: Final = {
     "version": rpc_pb2.Compare.VERSION,
@@ -32,7 +32,7 @@ _TARGETS: Final = {
 
 
 class Requests:
-    """The request generator of one client. Every value that it writes is unique."""
+    """The request generator of one client. It never repeats a non-empty put value."""
 
     def __init__(self, random: Random, name: str) -> None:
         self._random = random
@@ -86,7 +86,7 @@ class Requests:
         return request
 
     def transaction(self, revisions: Sequence[int]) -> rpc_pb2.TxnRequest:
-        """Return a random transaction that passes validation, so it has no conflicting writes to a key."""
+        """Return a random transaction that passes the server's validation."""
         while True:
             unchanged = self._random.sample(KEYS, len(KEYS))
             request = self._transaction(revisions, unchanged, depth=2)

@@ -1,4 +1,4 @@
-"""The permission scenario: no write sent after a revocation may be applied, even through a lagging member.
+"""The permission scenario: a user must be unable to write after losing access, even through a lagging member.
 
 Each round grants a new user a permission, partitions one member, and revokes the access through another member. The
 user then sends several kinds of writes to every member, and the partition heals.
@@ -45,11 +45,11 @@ RESTART_SECONDS: Final = 10.0
 """Seconds allowed for a member to start serving after a restart without its peers."""
 
 SLOW_RATE: Final = 0.01
-"""Clock rate of the lagging member: so slow that the member does not notice the partition."""
+"""Clock rate of the lagging member unless lease reads are on: too slow for it to notice the partition."""
 
 
 def rights_story(seconds: float) -> Story:
-    """Return a scenario that revokes a user's access about every `TURN_SECONDS`."""
+    """Return a scenario with `seconds / TURN_SECONDS` revocation rounds, rounded up."""
 
     async def run_story(cluster: Cluster) -> None:
         await wait_for_all_voters(cluster)

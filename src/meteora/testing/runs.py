@@ -66,7 +66,7 @@ def _run(seed: int, story: str, seconds: float, trace: TextIO | None = None) -> 
 
 
 def log_unexpected_errors() -> None:
-    """Log only errors, and omit those about corrupt data, which the faults cause on purpose."""
+    """Log only errors, and omit the server's "the data is corrupt" errors, which faults cause on purpose."""
     configure("error", "text")
     logging.getLogger("meteora.server").addFilter(_is_unexpected)
 
