@@ -198,7 +198,7 @@ class Certificates:
             return  # The file has just been removed; the next check reports that.
         if mode & _OTHERS:
             _log.warning(
-                "other users can read the key file: run chmod o-rwx on it", key=self.files.key, mode=f"{mode:03o}"
+                "other users can access the key file: run chmod o-rwx on it", key=self.files.key, mode=f"{mode:03o}"
             )
 
     def _note_expiry(self) -> None:

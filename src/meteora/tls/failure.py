@@ -55,7 +55,7 @@ def failure_of(error: ssl.SSLError) -> TlsFailure:
     if is_alert and any(word in alert for word in _CERTIFICATE_ALERTS):
         return TlsFailure(Refusal.REFUSED_BY_CLIENT, f"the other end rejected this certificate: {_spaced(alert)}")
     if is_alert:
-        return TlsFailure(Refusal.REFUSED_BY_CLIENT, f"the other end aborted the handshake: {_spaced(alert)}")
+        return TlsFailure(Refusal.REFUSED_BY_CLIENT, f"the other end aborted the connection: {_spaced(alert)}")
     return TlsFailure(Refusal.OTHER, f"TLS failed: {_spaced(reason) or 'OpenSSL gives no reason'}")
 
 

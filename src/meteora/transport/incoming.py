@@ -141,7 +141,9 @@ class PeerReceiver(PeerServiceServicer):
             case Refusal.FOREIGN_CLUSTER:
                 return f"node {node_id} belongs to cluster {cluster_id:016x}, not {batch.cluster_id:016x}"
             case Refusal.WRONG_RECEIVER:
-                return f"this is node {node_id}, not node {batch.receiver}: two nodes have the same address"
+                return (
+                    f"this is node {node_id}, not node {batch.receiver}: the address is outdated, or two nodes share it"
+                )
             case Refusal.FORGED_SENDER:
                 return f"node {batch.sender} can't be the sender of a message to node {node_id}"
             case Refusal.REMOVED_SENDER | Refusal.REMOVED_LONG_AGO:

@@ -139,7 +139,7 @@ class WebApplication:
     def _ended(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            _log.error("request got no response", cause=repr(error))
+            _log.error("request task failed", cause=repr(error))
 
     def stop(self) -> None:
         """Reject further requests."""
