@@ -1,11 +1,9 @@
 """Reading of text files in the encodings that editors and shells produce.
 
-Commands and nodes share these rules:
-
 - A byte order mark (BOM) selects UTF-8, UTF-16 or UTF-32, and is stripped from the text.
-- Text without a BOM is UTF-8.
-- Every read has a size limit, so an endless file is rejected quickly.
-- Errors state the file, the cause and, where possible, the fix.
+- Text without a BOM is treated as UTF-8.
+- `read_file` and `read_text` have a size limit, so they reject an endless file. Their errors name the file and the
+  cause.
 """
 
 import codecs
@@ -40,7 +38,7 @@ _NO_WAIT: Final[int] = getattr(os, "O_NONBLOCK", 0)
 def read_text(path: Path, max_bytes: int) -> str:
     """Return a file's text with line endings normalized to line feeds.
 
-    Raises `ConfigurationError` if the file is unreadable or is not text.
+    Raises `ConfigurationError` if the file is unreadable, exceeds `max_bytes` or is not text.
     """
     return decoded(read_file(path, max_bytes), str(path)).replace("\r\n", "\n").replace("\r", "\n")
 
@@ -131,8 +129,8 @@ class TextLines:
     def read(self) -> bytes:
         """Return the next line as UTF-8, including its line ending, or empty bytes at EOF.
 
-        A line longer than the limit is returned in chunks. UTF-8 input is not validated. Raises `OSError`, or
-        `UnicodeDecodeError` for invalid UTF-16 or UTF-32.
+        A line longer than the limit may be returned in chunks. UTF-8 input is not validated. May raise `OSError`, or
+        `UnicodeDecodeError` if a UTF-16 or UTF-32 chunk is invalid or ends inside a character.
         """
         line = self._source.readline(self._max_line_bytes)
         if not self._encoding:
@@ -143,7 +141,7 @@ class TextLines:
         return self._transcoded(line)
 
     def _transcoded(self, line: bytes) -> bytes:
-        """Read the rest of `line` and convert it to UTF-8. `readline` may have stopped at 0x0A inside a character."""
+        """Continue reading `line` and convert it to UTF-8. `readline` may have stopped at 0x0A inside a character."""
         end = "\n".encode(self._encoding)
         unit_bytes = len(end)
         while line and len(line) < self._max_line_bytes:

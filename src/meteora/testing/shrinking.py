@@ -1,7 +1,8 @@
 """Shrinking of a failing run to a shorter run that still fails.
 
 A shorter run of the same seed follows the same steps until its faults end, unless it has etcd API clients, in which
-case the upgrade times depend on the duration. If it violates the same invariant, it is a smaller reproduction.
+case the times of upgrades and disasters can depend on the duration. If it violates the same invariant, it is a smaller
+reproduction.
 """
 
 from collections.abc import Callable
@@ -15,7 +16,7 @@ PRECISION_SECONDS = 0.05
 
 
 def shortest(failed: Report, seconds: float, run: Callable[[float], Report]) -> tuple[Report, float]:
-    """Bisect for the shortest run that violates the same invariant. Return its report and fault duration."""
+    """Bisect for a shorter run that violates the same invariant. Return the best report and its fault duration."""
     best, best_seconds = failed, _rounded(min(seconds, failed.virtual_seconds))
     passing_seconds = 0.0
     for _ in range(ATTEMPTS):

@@ -2,10 +2,10 @@
 
 1. The machines start. The first bootstraps a cluster and the others join, or all use `--initial-cluster`.
 2. Clients run under faults for the requested duration. A disaster may replace the cluster.
-3. All faults are healed. A minority of the voters may then be lost permanently and removed. Within a bounded time, a
+3. The faults are healed. A minority of the voters may then be lost permanently and removed. Within a bounded time, a
    write must succeed and all members must reach a byte-identical state.
-4. The cluster must make progress, and then go idle (`meteora.testing.progress`).
-5. The clients' histories are checked for linearizability.
+4. The clients' history is checked for linearizability.
+5. The cluster must go idle (`meteora.testing.progress`).
 
 A `Story` is a directed scenario, which replaces the random cluster size and faults with its own.
 """
@@ -53,7 +53,7 @@ USES = (
 """Choices for the initial release and for whether the run has etcd API clients and watchers."""
 
 UPGRADE_SECONDS = 2.0
-"""Maximum seconds between the upgrades of two machines."""
+"""Maximum pause after each machine in the rolling upgrade, in seconds."""
 
 DISASTER_SECONDS = (3.0, 15.0)
 """Range of the random seconds of faults before a disaster. The run's remaining time caps the result."""
@@ -106,7 +106,7 @@ class Story:
     has_etcd_users: bool = False
     """Whether clients and watchers use etcd's API."""
     conditions: Conditions = field(default_factory=Conditions)
-    """The run's conditions, which require `has_etcd_users`. After each disaster, `break_things` runs again."""
+    """The run's conditions. After each of their disasters, `break_things` runs again."""
 
 
 class Simulation:
@@ -385,7 +385,7 @@ class Simulation:
         return [self.cluster.machines[node_id] for node_id in sorted(leader.configuration.voters)]
 
     def _has_settled(self) -> bool:
-        """Return whether the members are exactly the running machines, with current addresses and final roles."""
+        """Return whether the membership is stable, known to a quorum, and matches the running machines."""
         leader = self.cluster.leader()
         if leader is None or leader.node is None:
             return False

@@ -27,8 +27,8 @@ KEEPALIVE_SECONDS: Final = (0.1, 4.0)
 """Minimum and maximum seconds between checks for a broken call. Real nodes use keepalive pings."""
 
 PIECES_PER_CHUNK: Final = 16
-"""Divisor that sets the minimum size of a simulated chunk from the size of the real chunk. It limits the number of
-simulated chunks, because each needs a disk read.
+"""Divisor of a real chunk's size. A chunk is not truncated below the result, because each simulated chunk needs a disk
+read.
 """
 
 
@@ -59,7 +59,7 @@ class SnapshotEndpoint:
         self._handlers: dict[asyncio.Task[None], None] = {}
 
     def serve(self, call: "_Call") -> None:
-        """Start the handler for a call. This runs in the receiver's process."""
+        """Start the handler for a call, unless the call has ended. This runs in the receiver's process."""
         if call.is_over:
             return
         handler = call.handler = asyncio.ensure_future(call.answer(self.receiver))
@@ -89,7 +89,10 @@ async def send_snapshot(
     address: str,
     chunk_bytes: int,
 ) -> None:
-    """Send a snapshot to a peer in chunks of about `chunk_bytes`. Raises the real sender's errors."""
+    """Send a snapshot to a peer with the real sender, and propagate its errors.
+
+    Each chunk is truncated to `chunk_bytes`, or to its size divided by `PIECES_PER_CHUNK` if that is larger.
+    """
     call = _Call(line, process, identity, address)
     await send_over(cast(SnapshotCall, call), identity, peer, _InPieces(snapshot, chunk_bytes))
 

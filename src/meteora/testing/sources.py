@@ -22,8 +22,8 @@ class _Sources(MetaPathFinder):
 def load_sources() -> None:
     """Import Meteora's modules from source from now on, unless `meteora.raft` is already loaded.
 
-    Loaded modules are unaffected. The compiled modules that a client loads need no node module. Node code imports
-    `raft`, so switching after it is loaded could mix compiled modules with incompatible sources.
+    Loaded modules are unaffected. Switching after `raft` is loaded could mix compiled node modules with incompatible
+    sources.
     """
     if "meteora.raft" not in sys.modules:
         sys.meta_path.insert(0, _Sources())

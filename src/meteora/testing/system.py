@@ -1,6 +1,6 @@
-"""The simulated operating system: wall clock, random secrets, renames and fsyncs.
+"""The simulated operating system: wall clock, random secrets, renames and directory fsyncs.
 
-Production code calls these directly, so the simulation patches them in its modules for the duration of a run.
+Production code calls these directly, so the simulation patches `Path` and the modules of `_PACKAGES` during a run.
 """
 
 import os
@@ -37,7 +37,7 @@ def replaced(*pairs: tuple[object, object]) -> Iterator[None]:
 
 @contextmanager
 def simulated_system(cluster: Cluster) -> Iterator[None]:
-    """Make production code use the simulated cluster's wall clock, random generator and disks."""
+    """Make the modules of `_PACKAGES` use the simulated wall clock, secrets, renames and directory fsyncs."""
     random, wall_clock = cluster.random, cluster.loop.wall_clock
 
     def disk_of(path: Path) -> Disk:

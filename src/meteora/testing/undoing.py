@@ -1,8 +1,8 @@
 """Clients that change a few keys and undo their changes, and the reference model for undo.
 
 Only these clients write these keys, and each of their transactions puts a new value. Any other revision of the keys is
-therefore a lease expiry, a lease revocation or an undo. An undo must apply a whole submitted plan, to keys unchanged
-since the plan.
+therefore a lease expiry, a lease revocation or an undo. A successful undo must apply all writes of a submitted plan, to
+keys unchanged since the plan.
 """
 
 import asyncio

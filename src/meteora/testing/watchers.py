@@ -1,7 +1,8 @@
-"""Watchers that move between nodes. Each must see the log's events exactly once and in order.
+"""Watchers that move between nodes and check their events against the model.
 
-Like an etcd client, a watcher resumes after the last header's revision when it reconnects. Each header therefore
-guarantees that all events up to its revision were delivered. The fragments of a response count as one response.
+A watch must receive its events exactly once and in order, except those lost to compaction. After a reconnect, it
+resumes after the highest header revision that it has seen, ignoring cancellations. Such a header must therefore not be
+ahead of an undelivered event. The fragments of a response count as one response.
 """
 
 import asyncio
@@ -155,7 +156,9 @@ class Watcher:
         self._is_over = False
         self._reads_slowly = True
         self._asked_at: deque[int] = deque()
-        """The latest revision at the time of each progress request. Each progress response removes the oldest item."""
+        """The latest revision at the time of each progress request. A response for `EVERYTHING` removes the oldest
+        item.
+        """
         self._watching: asyncio.Task[None] | None = None
 
     def start(self) -> None:

@@ -2,10 +2,10 @@
 
 `certificates` loads and validates a port's files, and `contexts` builds SSL contexts from them. `self_signed` generates
 certificates for trying Meteora out. `layer` handles one connection. `incoming` and `outgoing` decide which peers to
-accept. `hosts` matches a certificate against a host. `failure` explains connection failures, and `counters` counts
-them.
+accept. `hosts` matches a certificate against a host. `failure` explains connection failures, and `counters` holds a
+port's metrics.
 
-Rule: keys and key-derived material never appear in a message, a log line or a `repr`.
+Rule: private keys and secrets derived from them must not appear in a message, a log line or a `repr`.
 """
 
 from meteora.tls.certificates import Certificates, TlsFiles

@@ -2,8 +2,8 @@
 
 Invariants:
 
-- The active certificate, key and CA were read together and are consistent. If a new set is inconsistent or still being
-  written, the old set stays active.
+- The active certificate, key and CA were loaded together, and the key matches the certificate. If a new set fails to
+  load or changes during the reload, the old set stays active.
 - A reload never affects open connections. Each new connection uses the current certificates.
 """
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from cryptography import x509
 
 POLL_SECONDS: Final = 1.0
-"""Seconds between file checks. A change is loaded once two consecutive checks find the same files."""
+"""Seconds between file checks. An external change is loaded once two consecutive checks find the same files."""
 
 EXPIRY_WARNING: Final = timedelta(days=30)
 """How long before a certificate expires the node starts logging warnings."""
@@ -74,9 +74,9 @@ class Loaded:
     starts_at: datetime
     expires_at: datetime
     ca_expires_at: datetime | None
-    """Expiry time of the CA that signed the chain, or None if it is not among the trusted CAs."""
+    """Expiry time of the trusted CA whose name matches the chain's issuer, or None if none is found."""
     why_not_for_grpc: str | None
-    """Why many gRPC clients can't verify the certificate; None if they can."""
+    """The reason why gRPC's C library can't use the certificate's key type, or None if it can."""
 
 
 class Certificates:
@@ -91,10 +91,11 @@ class Certificates:
         serves_clients: bool = False,
         restrictions: Restrictions | None = None,
     ) -> None:
-        """Load the files (blocking). On failure, raise a `ConfigurationError` that names the option and file.
+        """Load the files, or raise `ConfigurationError`. This call blocks.
 
         `alpn` lists the port's protocols in order of preference. `checks_address` enables hostname verification for
-        outgoing connections. `serves_clients` means that the port serves arbitrary gRPC clients, not only nodes.
+        outgoing connections if a CA is configured. `serves_clients` means that the port serves arbitrary gRPC clients,
+        not only nodes.
         """
         self.files = files
         self.counters = TlsCounters()
@@ -129,7 +130,7 @@ class Certificates:
                 self._note_expiry()
 
     def _load_changed(self) -> Loaded | None:
-        """Load changed files once they are stable for two checks. Return None if nothing new was loaded."""
+        """Renew the certificate if due, and load changed files once stable. Return None if nothing new was loaded."""
         if self.files.renew is not None and not is_fresh(self.current.starts_at, self.current.expires_at):
             self._renew(self.files.renew)
         found = _fingerprint(self.files)
@@ -231,7 +232,7 @@ def _issuer_expiry(certificate: "x509.Certificate", context: ssl.SSLContext) -> 
 
 
 def _fingerprint(files: TlsFiles) -> object:
-    """Return a value that changes when a file is written or replaced."""
+    """Return each file's device, inode, size and modification time, or its errno, to detect changes."""
     return tuple(map(_state_of, files.all))
 
 

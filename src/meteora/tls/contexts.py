@@ -1,8 +1,8 @@
 """TLS parameters for clients and servers.
 
-Connections use TLS 1.3, or TLS 1.2 with forward secrecy and authenticated encryption, as HTTP/2 requires (RFC 9113,
-section 9.2.2). Session tickets are disabled. No session outlives its context, so every new connection is fully verified
-after a certificate change.
+These contexts use TLS 1.3, or TLS 1.2 with forward secrecy and authenticated encryption, as HTTP/2 requires (RFC 9113,
+section 9.2.2). Server contexts issue no session tickets, so a session from before a certificate reload can't be resumed
+with the new context.
 """
 
 import ssl

@@ -22,7 +22,7 @@ class Refusal(StrEnum):
     UNTRUSTED_CERTIFICATE = "untrusted-certificate"
     """The certificate is unreadable or failed verification, for example because the CA did not sign it."""
     NAME_NOT_ALLOWED = "name-not-allowed"
-    """The certificate is signed by the CA, but has no allowed name or is for another host."""
+    """The remote side presented no allowed name, or its certificate is for another host."""
     REFUSED_BY_CLIENT = "refused-by-client"
     """The remote side rejected this node's certificate or aborted the handshake."""
     TIMEOUT = "timeout"

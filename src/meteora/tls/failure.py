@@ -1,4 +1,4 @@
-"""Translation of OpenSSL errors into a `Refusal` and an actionable message.
+"""Translation of OpenSSL errors into a `Refusal` and a human-readable message.
 
 This module does no I/O.
 """

@@ -1,11 +1,11 @@
-"""Per-port TLS handshake scheduling: a limited number of handshakes run, and the rest are queued.
+"""Per-port scheduling of incoming TLS handshakes: a limited number run, and the rest are queued.
 
 Rules:
 
 - A handshake is queued for a slot when the client's first bytes arrive, so a silent connection uses no slot.
 - Each event loop iteration starts only a few handshakes, so open connections are served in between.
-- Hosts are served round-robin, and a stalled handshake loses its slot to a queued handshake.
-- Each host's queue is LIFO. In a long FIFO queue, every handshake would be about to time out when it started.
+- Hosts are served round-robin. If no slot is free, a stalled handshake loses its slot to a queued handshake.
+- Each host's queue is LIFO. In a long FIFO queue, handshakes could be about to time out when they start.
 """
 
 import asyncio
@@ -15,16 +15,19 @@ from meteora.tls.counters import Refusal
 from meteora.tls.layer import TlsLayer
 
 MAX_HANDSHAKES: Final = 512
-"""Maximum concurrent handshakes. It is low enough for a busy client host to finish them all within `STALLED_SECONDS`.
+"""Maximum running incoming handshakes per port, chosen so that a busy client host can finish them within
+`STALLED_SECONDS`.
 
-A client can make each handshake use 200 KiB.
+A client can make each handshake use about 200 KiB.
 """
 
 STALLED_SECONDS: Final = 3.0
-"""Seconds after which a handshake can be evicted. This allows a few round trips or a lost packet on a slow link."""
+"""Seconds after which a running handshake counts as stalled. This allows a few round trips or a lost packet on a slow
+link.
+"""
 
 IN_TURN: Final = 8
-"""Maximum handshakes started per event loop iteration. Each takes about a millisecond."""
+"""Maximum queued handshakes that a port starts per event loop iteration. Each takes about a millisecond."""
 
 
 class Handshakes:

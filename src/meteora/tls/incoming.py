@@ -16,7 +16,7 @@ LOG_AGAIN_SECONDS: Final = 60.0
 """Minimum seconds between log lines for the same rejected host and reason."""
 
 EncodeRejection = Callable[[bytes, str], bytes]
-"""Function that encodes a rejection in the client's protocol, given the client's first bytes and the reason."""
+"""Function that encodes a rejection, given the client's first bytes (empty after a handshake) and the reason."""
 
 _log = get_logger("tls")
 
@@ -27,10 +27,10 @@ class IncomingTls:
     def __init__(
         self, certificates: Certificates, *, service: str, allowed_names: Sequence[str] = (), checks_host: bool = False
     ) -> None:
-        """Configure TLS for the port that logs call `service`.
+        """Configure TLS for a port. `service` names the port in logs.
 
-        If `allowed_names` is not empty, a client certificate must contain one of them. With `checks_host`, a
-        certificate that lists hosts is accepted only from those hosts.
+        If `allowed_names` is not empty, a client certificate must match one of them. With `checks_host`, a certificate
+        that lists hosts is accepted only from those hosts.
         """
         self.checks_host = checks_host
         self.certificates = certificates

@@ -1,13 +1,13 @@
 """TLS for one connection: a protocol to the socket's transport, and a transport to the inner protocol.
 
-The event loop's built-in TLS is not used. It doesn't report why a handshake failed, sends no alert on failure, and
-can't change certificates while listening.
+This layer replaces the event loop's built-in TLS, so that a server can report why a handshake failed, send the alert,
+and change certificates while listening.
 
 Rules:
 
 - The inner protocol is attached only after the handshake.
-- If OpenSSL rejects a handshake, its alert is sent to the remote side. A plaintext client gets an HTTP/1.1 or HTTP/2
-  error.
+- If OpenSSL rejects a handshake with an alert, the alert is sent to the remote side. A plaintext client gets the error
+  from `Keeper.encode_rejection`.
 """
 
 import asyncio
@@ -31,12 +31,12 @@ MAX_HELLO_BYTES: Final = 32 << 10
 
 LAST_WORDS_SECONDS = 1.0
 """Seconds to linger so that a rejected client can read the reason. Closing with unread input would reset the
-connection, and the client's OS would discard the message.
+connection, and the client's OS could discard the message.
 """
 
 MAX_UNREAD_BYTES: Final = 16 << 10
-"""Maximum bytes of TLS control messages that the remote side may leave unread before it is disconnected. A normal peer
-triggers 27 bytes once in millions of records. This layer counts them because the inner protocol never sees them.
+"""Bytes of TLS control messages, written while the transport is paused, above which the connection is aborted. A normal
+peer rarely triggers any. This layer counts them because the inner protocol never sees them.
 """
 
 NO_TLS: Final = "this port speaks TLS only"
@@ -45,8 +45,8 @@ Inside = Callable[[], asyncio.BaseProtocol]
 """Factory for the inner protocol of an established connection."""
 
 _PIECE_BYTES: Final = 16 << 10
-"""Bytes passed through OpenSSL's buffers at a time, equal to the maximum record size. The buffers never shrink, so each
-connection keeps its peak allocation.
+"""Chunk size in bytes for passing data through OpenSSL, equal to a record's maximum plaintext. OpenSSL's buffers never
+shrink, so each connection keeps its peak allocation.
 """
 
 _HANDSHAKE_RECORD: Final = 22
@@ -63,7 +63,7 @@ class Keeper(Protocol):
         """Handle the start of a handshake."""
 
     def greeted(self, layer: "TlsLayer") -> None:
-        """Handle a client's first bytes. The server responds only after `take_turn`."""
+        """Handle the first bytes of a ClientHello. The handshake continues after `take_turn`."""
 
     def opened(self, layer: "TlsLayer") -> asyncio.BaseProtocol | None:
         """Return the inner protocol after the handshake. Raise `TlsFailure` to reject the connection.
@@ -117,7 +117,7 @@ class TlsLayer(asyncio.Protocol):
             self._perform_handshake()
 
     def data_received(self, data: bytes) -> None:
-        """Decrypt data from the socket and pass it to the inner protocol."""
+        """Process handshake data, or decrypt application data and pass it to the inner protocol."""
         if self._is_closing:
             return
         if not self._has_turn:
@@ -276,7 +276,7 @@ class TlsLayer(asyncio.Protocol):
             self.close()
 
     def _ensure_read(self, count: int) -> None:
-        """Count `count` bytes of TLS control messages, and disconnect if too many are unread."""
+        """Count bytes of TLS control messages while writing is paused, and disconnect above `MAX_UNREAD_BYTES`."""
         if self._is_paused:
             self._unread_bytes += count
             if self._unread_bytes > MAX_UNREAD_BYTES:

@@ -32,7 +32,8 @@ class OutgoingTls:
     def new_layer(self, host: str, inside: Inside) -> tuple[TlsLayer, "asyncio.Future[None]"]:
         """Return the TLS layer for a connection to `host`, and a future.
 
-        The future resolves when the handshake succeeds, and raises `TlsFailure` if it fails.
+        The future resolves when the handshake and the certificate checks succeed, and raises `TlsFailure` if either
+        fails.
         """
         name = _THIS_HOST if is_wildcard(host) else host
         dialling = _Dialling(self, inside, name)
@@ -81,7 +82,7 @@ class _Dialling:
             self.done.set_exception(failure)
 
     def gone(self, layer: TlsLayer) -> None:  # noqa: ARG002  required by `Keeper`
-        """Drop the reference to the inner protocol, to break a cycle with the layer."""
+        """Drop the inner protocol's factory, to break a reference cycle with the layer."""
         self._inside = asyncio.Protocol
 
     def encode_rejection(self, said: bytes, reason: str) -> bytes:  # noqa: ARG002  required by `Keeper`

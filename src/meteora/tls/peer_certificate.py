@@ -19,21 +19,21 @@ class PeerCertificate(NamedTuple):
     common_name: str | None
     """The subject's CN, or None if absent. If there are several, the last is used, as in Go."""
     alternative_names: tuple[str, ...]
-    """The names and addresses in its subjectAltName."""
+    """The names and addresses in the subjectAltName, except directory names."""
     hosts: Hosts = Hosts()
     """The DNS names and IP addresses among the alternative names."""
 
     @property
     def names(self) -> tuple[str, ...]:
-        """All names, starting with the common name."""
+        """The common name, if any, and then the alternative names, without duplicates."""
         return tuple(dict.fromkeys((*([self.common_name] if self.common_name else ()), *self.alternative_names)))
 
     def has_any_name(self, names: Iterable[str]) -> bool:
-        """Return whether the certificate has one of these names, ignoring case.
+        """Return whether the certificate matches one of these names.
 
-        A wildcard in the certificate is compared literally. `CN=name` matches only the common name, case-sensitively.
-        `SAN=name` matches only an alternative name. `HOST=name` matches a certificate that is valid for that host,
-        including through a wildcard.
+        A plain name is compared ignoring case, and without expanding wildcards. `CN=name` matches only the common name,
+        case-sensitively. `SAN=name` matches only an alternative name. `HOST=name` matches a certificate that is valid
+        for that host, including through a wildcard.
         """
         common = f"CN={self.common_name}" if self.common_name else None
         others = {name.lower() for name in self.names if not name.lower().startswith(("cn=", "san=", "host="))}

@@ -1,7 +1,7 @@
-"""Auto-generated certificates for trying Meteora out. Only clients that have the CA can verify them.
+"""Auto-generated certificates for trying Meteora out. Clients need the CA to verify them.
 
-The node's own CA signs them. That CA never expires, so a client with a copy of `kv-cert.pem` can also verify every
-renewed certificate.
+The node's own CA signs them. That CA never expires, so a client with a copy of `kv-cert.pem` can also verify renewed
+certificates, as long as the node's CA file stays intact.
 """
 
 import ipaddress

@@ -12,7 +12,7 @@ heartbeats and votes beyond the election timeout. Raft tolerates reordering of t
 """
 
 KEEPALIVE_SECONDS: Final = 2
-"""Seconds of silence before a peer is pinged. The same period is the base timeout for the acknowledgement."""
+"""Seconds between keepalive checks on a peer connection."""
 
 MAX_MESSAGE_BYTES: Final = 64 * 1024 * 1024
 """Maximum gRPC message size from a peer, with ample headroom for a batch or a single large message. Without a limit,

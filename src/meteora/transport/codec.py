@@ -35,18 +35,18 @@ EntryHeaders = dict[int, bytes]
 """Encoded headers by the `id` of their entry. Valid only while the caller keeps those entries alive."""
 
 LONG_ENTRY_BYTES: Final = 1024 * 1024
-"""Entry size in bytes above which an entry is sent in chunks."""
+"""Entry size in bytes above which an entry is sent in chunks, if the peer supports them."""
 
 PART_BYTES: Final = 255 * 1024
-"""Chunk size for large entries, in bytes. A batch with one chunk fits in one HTTP/2 frame."""
+"""Maximum bytes of entry data per chunk, chosen so that a batch with one chunk can fit in one HTTP/2 frame."""
 
 
 class MalformedBatch(MeteoraError):
-    """A batch that is invalid in this protocol version. It closes the stream and never leaves this package."""
+    """A batch is invalid or exceeds a reassembly limit. The receiver closes the stream."""
 
 
 def header_of(entry: Entry, encoded: EntryHeaders) -> bytes:
-    """Return the encoded header of an entry. Its checksum is computed once for all receivers."""
+    """Return an entry's encoded header. `encoded` caches it, to avoid computing the checksum per receiver."""
     key = id(entry)
     header = encoded.get(key)
     if header is None:
@@ -55,7 +55,7 @@ def header_of(entry: Entry, encoded: EntryHeaders) -> bytes:
 
 
 class LongEntry:
-    """A large entry that is sent in chunks. Its data is never copied as a whole."""
+    """A large entry that is sent in chunks. This class copies one chunk at a time."""
 
     __slots__ = ("_data", "_header", "_offset")
 

@@ -19,7 +19,7 @@ CONNECT_SECONDS: Final = 10.0
 
 
 class Dialler:
-    """A factory for connections to other nodes' Raft addresses. `tls` verifies their certificates."""
+    """A factory for connections to other nodes' Raft addresses. They use TLS if `tls` is given."""
 
     def __init__(
         self, tls: OutgoingTls | None = None, routes: Iterable[tuple[str, str]] = (), source_host: str | None = None

@@ -52,7 +52,7 @@ _log = get_logger("transport")
 
 
 class SnapshotStalled(MeteoraError):
-    """The snapshot sender has stalled. This error closes the stream and never leaves this package."""
+    """The snapshot sender has stalled. The receiver aborts the transfer and reports this error to the sender."""
 
 
 class PeerReceiver(PeerServiceServicer):
@@ -69,7 +69,7 @@ class PeerReceiver(PeerServiceServicer):
     async def SendSnapshot(  # noqa: N802  the method's name in the proto
         self, request_iterator: AsyncIterator[peer_pb2.SnapshotPart], context: _SnapshotContext
     ) -> AsyncIterator[peer_pb2.SnapshotWanted]:
-        """Receive a snapshot. The stream ends when the snapshot is complete or has been rejected."""
+        """Receive a snapshot and acknowledge its chunks, or report the reason for rejecting it."""
         offer = (await anext(request_iterator, peer_pb2.SnapshotPart())).offer
         refusal = self._reception.refusal_of(offer, _stated_by(context))
         if refusal is not None:

@@ -23,10 +23,10 @@ from meteora.transport.legacy import from_protobuf
 from meteora.transport.packed import is_packed, unpack_batch
 
 MAX_PARTS_BYTES = MAX_MESSAGE_BYTES
-"""Maximum total bytes of one message's chunked entries."""
+"""Maximum bytes in one stream's reassembly buffer for chunked entries."""
 
 MAX_INCOMPLETE_BYTES = 4 * MAX_MESSAGE_BYTES
-"""Maximum total bytes of incomplete messages across all streams."""
+"""Maximum total bytes in the reassembly buffers of all streams."""
 
 MAX_COUNTED_SENDERS = 1024
 """Maximum number of senders with byte counters, well above any cluster's size."""
@@ -58,7 +58,7 @@ class Reception:
         self.identity = identity
         self.inbox = inbox
         self.incomplete: set[IncomingEntries] = set()
-        """The reassembly buffers of all open streams."""
+        """The reassembly buffers of the open `Exchange` streams."""
         self.received_bytes: dict[int, int] = {}
         """Bytes of accepted batches by sender, excluding snapshots."""
 
@@ -76,7 +76,7 @@ class Reception:
         return self.inbox.admits(batch.sender, stated.instance_id, stated.release.level, stated.run_id)
 
     def count(self, sender: int, size_bytes: int) -> None:
-        """Count the bytes of an accepted batch."""
+        """Count the bytes of an accepted batch, for up to `MAX_COUNTED_SENDERS` senders."""
         before = self.received_bytes.get(sender, 0)
         # Bound the number of counters: the membership may be unknown here, and sender ids can be forged.
         if before or len(self.received_bytes) < MAX_COUNTED_SENDERS:
@@ -84,7 +84,7 @@ class Reception:
 
 
 class Intake:
-    """The receiver for one stream's batches. Its methods raise `Refused` or `MalformedBatch`."""
+    """The receiver for one stream's batches. `take` and `checked` may raise `Refused` or `MalformedBatch`."""
 
     def __init__(self, reception: Reception, stated: Stated, introduction: peer_pb2.Batch) -> None:
         """Create the receiver for a stream whose first batch is `introduction`.

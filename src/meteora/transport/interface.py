@@ -17,7 +17,7 @@ class Identity(NamedTuple):
     instance_id: int
     """A persistent random number that distinguishes a removed node from a later node with the same id."""
     raft_address: str
-    """The host:port that this node advertises to its peers."""
+    """The host:port that this node advertises to its peers, unless the transport overrides it."""
     release: Release = FIRST_RELEASE
     """The release and feature level that this node reports."""
     run_id: int = 0
@@ -73,7 +73,7 @@ class Promises(NamedTuple):
 
 
 class SnapshotNotSent(MeteoraError):
-    """A snapshot transfer did not complete. A retry with the same snapshot can resume where it stopped."""
+    """A snapshot transfer did not complete. A retry may be able to resume where it stopped."""
 
 
 class SnapshotUnusable(SnapshotNotSent):
@@ -140,8 +140,8 @@ class Transport(Protocol):
     def send(self, messages: Sequence[Message]) -> None:
         """Send messages without blocking.
 
-        A message is dropped if its queue is full, or its receiver is unknown or unreachable. An entry that appears in
-        several of the messages has its header and checksum computed once.
+        A message is dropped if its queue is full, or its receiver is unknown or unreachable. Entry headers and
+        checksums are cached across the messages of one call.
         """
 
     def report(self, report: bytes) -> None:
@@ -169,7 +169,7 @@ class Transport(Protocol):
         """
 
     async def close(self) -> None:
-        """Close all connections and wait until they are closed. Queued and later messages are dropped."""
+        """Close the peer links and wait until they are closed. Queued and later messages are dropped."""
 
 
 class Inbox(Protocol):
@@ -215,7 +215,7 @@ class Inbox(Protocol):
     def unreachable(self, peer: int) -> None:
         """Handle possible message loss to a peer whose stream closed or failed to open, or whose queue was full.
 
-        Called once per connection attempt or queue overflow, not per message.
+        One call may cover many lost messages.
         """
 
     def refused(self, peer: int, refusal: Refusal, detail: str) -> None:

@@ -3,8 +3,8 @@
 Rules:
 
 - Each stream uses its own new connection.
-- The streams open and close together. A leader that can't deliver entries must not stay leader through heartbeats
-  alone.
+- The link sends messages once both streams are open, and closes both if either ends. A leader that can't deliver
+  entries must not stay leader through heartbeats alone.
 - The link logs state changes rather than each attempt: connected, rejected, and unreachable for
   `UNREACHABLE_LOG_SECONDS`.
 """
@@ -53,7 +53,7 @@ WELCOME_TIMEOUT_SECONDS = 3.0
 """Timeout for the DNS lookup, the connection and the peer's `Welcome`. It allows for one lost SYN."""
 
 UNREACHABLE_LOG_SECONDS = 3.0
-"""Seconds before an unreachable peer is logged, so that normal startup and shutdown cause no warnings."""
+"""Seconds before an unreachable peer is logged, so that brief gaps at startup and shutdown cause no warnings."""
 
 SLOWEST_BYTES_PER_SECOND = 64 << 10
 """Throughput below which a bulk stream may be treated as broken. It allows for a leader's bulk streams to two followers
@@ -86,7 +86,7 @@ class BackOff:
     """Exponential backoff with jitter, so that peers don't all reconnect to a restarted node at once.
 
     The backoff resets only after a stream has outlived the maximum backoff. Otherwise, a stream that always fails
-    immediately would be reopened twenty times a second.
+    immediately would be reopened many times a second.
     """
 
     __slots__ = ("_opened_at", "_pause_seconds")

@@ -5,8 +5,8 @@ Rules:
 - On an open stream, `flush` writes to the socket synchronously. It defers work while the stream has queued data, and
   after `TURN_BYTES`.
 - A large entry is sent in chunks if the peer's release supports them.
-- The outbox accepts messages while the link is connecting or connected. It drops new messages during backoff, and
-  queued messages when a stream closes. Raft resends any that are still needed.
+- The outbox drops new messages during backoff or if its queue is full. It drops queued messages when a stream closes or
+  fails to open. Raft tolerates this loss.
 """
 
 import asyncio
@@ -151,7 +151,7 @@ class Outbox:
             stream.send_now(batch)
 
     def _note_loss(self) -> None:
-        """Count a dropped message. Notify the node only once until the queue drains or the link reconnects."""
+        """Count a dropped message. Notify the node at most once until the queue drains or a new attempt starts."""
         self.failures += 1
         if not self._is_loss_reported:
             self._is_loss_reported = True

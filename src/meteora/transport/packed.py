@@ -1,10 +1,10 @@
 """The packed wire format of Raft messages. See `docs/internals/peer-protocol.md` for the layout.
 
-Entries use their on-disk encoding, and their checksums are always verified.
+Entries use their on-disk encoding, and the receiver verifies their checksums.
 
-Raft assumes no Byzantine faults, so message content is trusted. However, messages that no member could send are
-rejected as malformed: a missing term, entries with gaps or decreasing terms, or numbers near the 64-bit limit. The Raft
-core would treat them as an invariant violation and stop the node.
+Raft assumes no Byzantine faults, so message content is trusted. However, some impossible messages are rejected as
+malformed, such as an append with no term, index gaps or decreasing terms, or a header number above `MAX_NUMBER`. The
+Raft core could treat them as an invariant violation and stop the node.
 """
 
 import struct
@@ -41,7 +41,7 @@ REJECT: Final = 0x01
 """The flag for `Message.reject`. A receiver ignores flags that it does not know."""
 
 MAX_NUMBER: Final = 2**63 - 1
-"""Maximum term or index, chosen so that incrementing it can't overflow 64 bits."""
+"""Maximum term or index in a message header, chosen so that incrementing it can't overflow 64 bits."""
 
 _WITHOUT_TERM: Final = frozenset({MessageKind.PROPOSE, MessageKind.READ_INDEX, MessageKind.TRANSFER_LEADER})
 

@@ -2,7 +2,8 @@
 
 Messages are stored in packed format. Invariants:
 
-- The message count and total size are bounded. A full queue rejects new messages and never drops old ones.
+- The message count has a hard limit, and the entry bytes have a soft limit. The queue enforces them by rejecting new
+  messages, not by dropping old ones.
 - Messages stay in order, because a follower rejects an append that leaves a gap.
 - A large entry is sent in chunks if the peer supports them, so that copying it does not block the event loop.
 """
@@ -20,7 +21,7 @@ MAX_BATCH_BYTES: Final = LONG_ENTRY_BYTES
 """Maximum bytes of messages per batch. A single message may exceed it."""
 
 MAX_QUEUED_BYTES: Final = 32 * 1024 * 1024
-"""Maximum queued entry bytes per peer, not counting the last message: a quarter of a second at 1 Gbit/s."""
+"""Queued entry bytes at which a queue rejects messages with entries: about a quarter of a second at 1 Gbit/s."""
 
 MAX_QUEUED_MESSAGES: Final = 4096
 """Maximum queued messages per stream, far above the core's window of in-flight appends."""
@@ -82,7 +83,7 @@ class OutgoingQueue:
         return part
 
     def take(self, *, in_parts: bool = False) -> list[bytes]:
-        """Remove and return the messages for the next batch, up to `MAX_BATCH_BYTES`.
+        """Remove and return the messages for the next batch: up to `MAX_BATCH_BYTES`, or one larger message.
 
         With `in_parts`, a message with large entries stays queued until `take_part` has returned all their chunks.
         Otherwise, that message forms its own batch.

@@ -1,8 +1,8 @@
-"""Snapshot sending, over a dedicated channel so that it does not delay other messages.
+"""Snapshot sending, over a dedicated channel so that other messages are not queued behind it.
 
 The receiver acknowledges each chunk with the next position it expects. Up to `WINDOW_CHUNKS` chunks are in flight, to
-keep the link busy. If an acknowledgement has an unexpected position, the in-flight chunks count as lost, and sending
-resumes from the receiver's position.
+keep the link busy. If an acknowledgement has an unexpected position, the sender waits for the remaining
+acknowledgements, and resumes from the receiver's position.
 """
 
 import asyncio
@@ -31,7 +31,7 @@ ANSWER_TIMEOUT_SECONDS = 30.0
 """Timeout for one acknowledgement. The receiver may first have to fsync a whole table on a slow disk."""
 
 PROGRESS_SECONDS = 5.0
-"""Seconds between progress log lines for a snapshot transfer."""
+"""Minimum seconds between progress log lines for a snapshot transfer."""
 
 SnapshotCall = grpc.aio.StreamStreamCall[peer_pb2.SnapshotPart, peer_pb2.SnapshotWanted]
 
@@ -87,7 +87,7 @@ class _Sending:
         self._peer = peer
         self._snapshot = snapshot
         self._next: SnapshotPosition | None = None
-        """The next position to send; None at the end."""
+        """The next position to send; None before the first response and at the end."""
         self._expected: deque[SnapshotPosition] = deque()
         """The positions expected in the acknowledgements of the in-flight chunks."""
         self._sent_bytes = 0

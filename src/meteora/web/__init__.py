@@ -6,7 +6,8 @@ limits. `over_http2` adapts HTTP/2 requests, and `meteora.http1` adapts HTTP/1.1
 Rules:
 
 - A handler receives a complete request and is independent of the HTTP version.
-- Named limits bound the memory that a client can consume. A response is aborted if the client reads it too slowly.
+- Request body sizes and concurrent handler calls are limited. A response may be aborted if the client reads it too
+  slowly.
 - GET and HEAD must not change stored data, because any web page can make a browser send them.
 """
 

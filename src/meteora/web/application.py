@@ -1,7 +1,6 @@
 """HTTP routing from paths and methods to handlers.
 
-Rule: every request gets a response, even if its handler fails. The details of an internal error are logged, but not
-sent to the client.
+Rule: an `Exception` from a handler becomes a 500 response. Its details are logged, but not sent to the client.
 """
 
 import asyncio
@@ -21,7 +20,9 @@ Otherwise POST requests that are waiting for a leader could make the node fail i
 """
 
 MAX_BODIES_BYTES: Final = 64 << 20
-"""Maximum total bytes of partially received request bodies. A request that would exceed this is rejected."""
+"""Maximum total bytes of partially received request bodies per application. A request that would exceed this is
+rejected.
+"""
 
 _log = get_logger("web")
 
@@ -73,7 +74,7 @@ class WebApplication:
         )
 
     def reserve_body(self, count: int) -> bool:
-        """Reserve `count` bytes for a request body, and return whether they fit. `release_body` releases them."""
+        """Reserve `count` bytes for a request body if they fit, and return whether they did. See `release_body`."""
         if self.bodies_bytes + count > MAX_BODIES_BYTES:
             return False
         self.bodies_bytes += count
@@ -84,7 +85,7 @@ class WebApplication:
         self.bodies_bytes -= count
 
     async def respond(self, request: Request) -> Response:
-        """Return the response to a request. Never raise, unless the caller is cancelled."""
+        """Return the response to a request. An `Exception` from the handler becomes a 500 response."""
         response = await self._respond(request)
         if self.origins.allow(request):
             response.headers = [*response.headers, *self.origins.headers(request)]
@@ -107,7 +108,7 @@ class WebApplication:
             self._in_progress[is_call] -= 1
 
     def _find(self, request: Request, count: int) -> Handler:
-        """Return the request's handler, or one that rejects it. `count` is checked against `MAX_REQUESTS`."""
+        """Return the request's handler, or one for a preflight or a rejection. `MAX_REQUESTS` limits `count`."""
         if self._is_stopping:
             return _constant(text_response(503, "the server is stopping"))
         if count > MAX_REQUESTS:

@@ -36,7 +36,7 @@ class Request:
 
     method: str
     target: str
-    """The request target as the client sent it: a path and query, or an absolute URL."""
+    """The request target as the client sent it, such as a path and query, or an absolute URL."""
     headers: Headers
     body: bytes = b""
     peer: tuple[str, int] | None = None

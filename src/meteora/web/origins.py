@@ -1,12 +1,12 @@
-"""Cross-origin requests: CORS for the origins that `--cors` allows, and detection of all others.
+"""Cross-origin requests: CORS for the origins that `--cors` allows, and a check for other origins.
 
-A browser lets a page read a cross-origin response only if the response allows the page's origin. Before a request that
-an HTML form could not send, it sends an OPTIONS preflight request (the CORS protocol, fetch.spec.whatwg.org).
+A browser lets a page read a cross-origin response only if the response allows the page's origin. Before some
+cross-origin requests, it sends an OPTIONS preflight request (the CORS protocol, fetch.spec.whatwg.org).
 
-Browsers send an `Origin` header with every POST, while other clients normally don't. In a cross-origin request,
-`Origin` differs from `Host`. With DNS rebinding, however, a site can point its own name at this node, and the two then
-match. Unless `--cors` allows the origin, the host must therefore be an IP address or localhost, which no site can
-rebind.
+Browsers send an `Origin` header with a POST, while other clients normally don't. In a request from another site,
+`Origin` normally differs from `Host`. With DNS rebinding, however, a site can point its own name at this node, and the
+two then match. Unless `--cors` allows an `Origin`, `is_forbidden_origin` therefore also requires its host to be an IP
+address or a localhost name, which no site can rebind.
 """
 
 from collections.abc import Iterable
@@ -54,7 +54,7 @@ _NO_ORIGINS: Final = Origins()
 
 
 def is_forbidden_origin(request: Request, allowed: Origins = _NO_ORIGINS) -> bool:
-    """Return whether a browser may have sent the request from another origin that is not allowed."""
+    """Return whether the request's headers suggest that it comes from another origin that is not allowed."""
     if allowed.allow(request):
         return False
     origin = request.header(b"origin")
