@@ -699,7 +699,7 @@ def test_edge_a_raw_batch_is_consumed_by_its_write(raw: Rdict) -> None:
 def test_writing_a_batch_twice_is_a_bug(rocks: Rocks) -> None:
     batch = WriteBatch()
     rocks.write(batch)
-    with pytest.raises(InvariantViolation, match="written twice"):
+    with pytest.raises(InvariantViolation, match="used after it was written"):
         rocks.write(batch)
 
 

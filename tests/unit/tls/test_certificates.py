@@ -120,7 +120,7 @@ def test_a_key_that_others_can_read_is_told_of(
     files = authority.files("node")
     files.key.chmod(mode)
     Certificates(files)
-    assert bool(told(caplog, "other users can read the key file")) is is_told
+    assert bool(told(caplog, "other users can access the key file")) is is_told
 
 
 @pytest.mark.parametrize(
@@ -209,7 +209,7 @@ def test_a_new_key_that_others_can_read_is_told_of(authority: Authority, caplog:
             await until(lambda: found.counters.reloads)
 
     run(story())
-    assert len(told(caplog, "other users can read the key file")) == 1
+    assert len(told(caplog, "other users can access the key file")) == 1
 
 
 def test_a_new_authority_is_taken_up(authority: Authority, tmp_path: Path) -> None:

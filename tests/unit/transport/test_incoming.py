@@ -95,7 +95,7 @@ def test_an_introduction_is_no_message_for_the_node() -> None:
         (
             {"receiver": 3},
             Refusal.WRONG_RECEIVER,
-            "this is node 2, not node 3: two nodes have the same address",
+            "this is node 2, not node 3: the address is outdated, or two nodes share it",
         ),
         (
             {"sender": 2},

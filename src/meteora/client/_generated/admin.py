@@ -76,7 +76,7 @@ class Administration:
     _calls: Calls
 
     def leave(self, node_id: int, *, force: bool = False) -> bool:
-        """Remove a node from the cluster. Return whether it was a member at the time of the call.
+        """Remove a node from the cluster. Return True if it was removed, or False if it was not a member.
 
         Raises `ChangeRefused` with the reason if the cluster can't remove it. With `force`, the cluster removes it even
         if the remaining active members don't form a quorum. Without that quorum, the cluster is unavailable until
@@ -92,7 +92,7 @@ class Administration:
     def add_member(self, node_id: int, raft_address: str) -> None:
         """Register a node so that it can join. Required if auth is enabled and peers have no certificates.
 
-        The node joins as a learner, and is promoted to voter automatically when it has caught up.
+        The node joins as a learner. Unless it joins with `--learner`, it is promoted to voter when it has caught up.
         """
         context = common_pb2.NodeAddress(raft_address=raft_address).SerializeToString()
         request = raft_pb2.ConfChange(change_type=raft_pb2.AddNode, node_id=node_id, context=context)
@@ -139,7 +139,7 @@ class Administration:
     ) -> Activity:
         """Sample requests on all members for `seconds` (at most 60), and return the busiest clients and prefixes.
 
-        Requires the root role. `by_bytes` ranks by bytes instead of request count.
+        Requires the root role if auth is enabled. `by_bytes` ranks by bytes instead of request count.
         """
         calls = self._calls
         # Request extra rows: the cluster's top rows are not necessarily among each node's top rows.
@@ -173,15 +173,15 @@ class Administration:
         return tuple((self._calls.ask(USER_LIST, common_pb2.Null())).names)
 
     def add_user(self, name: str, password: str = "") -> None:
-        """Add a user. Without a password, the user can't log in."""
+        """Add a user. An empty password disables password login for that user."""
         self._calls.ask(USER_ADD, auth_pb2.UserAddReq(name=name, password=as_text(password)))
 
     def delete_user(self, name: str) -> None:
-        """Delete a user, and invalidate the user's tokens immediately."""
+        """Delete a user, and invalidate the user's tokens."""
         self._calls.ask(USER_DELETE, auth_pb2.UserReq(name=name))
 
     def change_password(self, name: str, password: str) -> None:
-        """Change a user's password, and invalidate the user's tokens immediately."""
+        """Change a user's password, and invalidate the user's tokens."""
         self._calls.ask(USER_CHANGE_PASSWORD, auth_pb2.UserAddReq(name=name, password=as_text(password)))
 
     def roles_of(self, name: str) -> tuple[str, ...]:

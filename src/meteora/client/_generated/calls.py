@@ -1,8 +1,9 @@
 # Generated from aio/calls.py by `make fix`: never edit it.
 """Request execution and retries for one client.
 
-This file contains only code that waits for I/O.
-The logic that both clients share is in `meteora.client.core`.
+This file contains mainly code that waits for I/O.
+
+The retry policy and other shared logic are in `meteora.client.core`.
 """
 
 import random
@@ -66,7 +67,7 @@ from meteora.rpc.client.call import NO_ANSWER
 
 
 class Calls:
-    """The request executor of one client. Failed requests raise `RequestError`."""
+    """The request executor of one client."""
 
     clock = staticmethod(monotonic)
     """A monotonic clock, in seconds."""
@@ -244,7 +245,7 @@ class Calls:
     def survey(
         self, method: Method[common_pb2.Null, raft_pb2.NodeStatusReply], endpoints: Sequence[str], seconds: float
     ) -> Survey:
-        """Request the status of all `endpoints` concurrently."""
+        """Request the status of all `endpoints` concurrently, then probe any etcd servers one at a time."""
         survey = self._send_each(endpoints, method, common_pb2.Null(), seconds)
         for endpoint, result in survey.items():
             if isinstance(result, Failure) and result.is_unimplemented:
@@ -266,7 +267,11 @@ class Calls:
     def _send_each(
         self, endpoints: Sequence[str], method: Method[RequestT, ReplyT], request: RequestT, seconds: float
     ) -> dict[str, ReplyT | Failure]:
-        """Send a request to all `endpoints` concurrently. If any reject the token, log in and retry them."""
+        """Send a request to all `endpoints` concurrently.
+
+        If the method sends a cluster id and the client has credentials, log in and retry the endpoints that reject the
+        token.
+        """
         token = self.login.token
         results = self.pool.send_each(dict(enumerate(endpoints)), method, request, seconds)
         rejected = {index: endpoints[index] for index, result in results.items() if self.login.is_needed(result)}

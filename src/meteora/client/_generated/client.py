@@ -134,7 +134,7 @@ class Client(Reader, Writer, History, Coordination, Administration):
         return self._calls.get(as_bytes(key))
 
     def get_serializable(self, key: bytes | str) -> SerializableRead:
-        """Return the value of `key` from the first node that responds, with a bound on its staleness.
+        """Return the value of `key` from the first node that responds, with a staleness bound if known.
 
         The node responds immediately from its local data, even if it can't reach its peers. A later read may return an
         older value from another node.

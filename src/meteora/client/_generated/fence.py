@@ -13,7 +13,7 @@ from meteora.errors import printable
 
 
 class FencedWriter(Writer):
-    """A writer that holds a lock. The cluster rejects its writes as soon as the lock is lost."""
+    """A writer that holds a lock. The cluster rejects its writes once the holder's key is deleted."""
 
     def __init__(self, calls: Calls, name: str, lease_id: int, fence: int, key: str = "") -> None:
         self._calls = calls

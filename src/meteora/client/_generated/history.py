@@ -86,8 +86,8 @@ class History:
     def undo(self, plan: UndoPlan, *, skip_changed: bool = False) -> int:
         """Apply a plan atomically. Return the new revision, or 0 if the plan changes no key.
 
-        Raises `UndoConflict` if the plan's keys were modified after planning, or if the plan has `changed` steps and
-        `skip_changed` is not set. `skip_changed` is allowed only for a single-revision plan.
+        Raises `UndoConflict` if keys that the plan would change were modified after planning, or if the plan has
+        `changed` steps and `skip_changed` is not set. `skip_changed` is allowed only for a single-revision plan.
 
         Deleting a missing key returns the latest revision, as on etcd. An `undo` of that revision reverts a different
         write, possibly another client's.

@@ -28,7 +28,7 @@ PAGE_BYTES: Final = 1 << 20
 """Target page size in bytes. Paging keeps a large range from overloading a node or exceeding the request timeout."""
 
 SCAN_TIMEOUT_FACTOR: Final = 20
-"""Timeout multiplier for requests that scan the history of a whole prefix, which is slow even if the reply is small."""
+"""Timeout multiplier for large scans, such as of a prefix's history. They are slow even if the reply is small."""
 
 MAX_LIST_ATTEMPTS: Final = 10
 """Maximum attempts to list a prefix's current keys. A listing restarts if its revision is compacted."""

@@ -119,4 +119,4 @@ class Sender(ABC, Generic[_ConnectionT]):
     def _exchange(
         self, connection: _ConnectionT, headers: bytes, message: bytes, timeout_seconds: float, spare_seconds: float
     ) -> bytes | CallFailed:
-        """Send a message and return the reply. Raise `StreamEnded` if the connection accepts no more calls."""
+        """Send a message and return the reply or failure. Raise `StreamEnded` if the call can't start."""

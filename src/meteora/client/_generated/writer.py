@@ -41,13 +41,13 @@ PAUSE_SECONDS: Final = 0.0005
 MAX_PAUSE_SECONDS: Final = 2.0
 """Maximum backoff in seconds. The backoff before jitter is `PAUSE_SECONDS` times the squared conflict count."""
 MAX_CONFLICTS: Final = 500
-"""Conflict count at which an update fails, once its timeout has passed. 100 contending clients stay far below it."""
+"""Conflict count at which an update without `wait_seconds` fails, once the client's timeout has passed."""
 MAX_SLOW_CONFLICTS: Final = 30
 """The conflict limit that replaces `MAX_CONFLICTS` once the total time in `change` reaches the timeout. Faster writers
 can starve such a slow update.
 """
 LEASE_ATTEMPTS: Final = 3
-"""Maximum number of leases that a put with a TTL tries. A lease may expire before the put arrives."""
+"""Maximum attempts per commit of keys with a TTL. A lease may expire before the commit arrives."""
 
 _TTL_LOST_WARNING: Final = (
     "a key expired or was deleted during its update, which recreates it without a TTL: pass ttl_seconds to `update`"
