@@ -38,7 +38,8 @@ AS_ROOT = (
     "etcd/test_maintenance.py",
     "etcd/test_retries.py::test_retry_whose_history_is_gone",
     "etcd/test_same_as_etcd.py",
-    "etcd/test_watch.py::test_w[58]",
+    "etcd/test_watch.py::test_watch_of_removed_history",
+    "etcd/test_watch.py::test_previous_pair_is_on_every_event",
 )
 """These compact the history, or administer the cluster."""
 
@@ -54,7 +55,10 @@ WITH_WHOLE_HISTORY = (
     "etcd/test_kv.py::test_revisions_that_are_not_there",
     "etcd/test_retries.py",
     "etcd/test_same_as_etcd.py",
-    "etcd/test_watch.py::test_w[589]",
+    "etcd/test_watch.py::test_watch_of_removed_history",
+    "etcd/test_watch.py::test_previous_pair_is_on_every_event",
+    "etcd/test_watch.py::test_all_events_of_a_revision",
+    "etcd/test_watch.py::test_long_history_comes_whole",
     "etcd/test_watch.py::test_progress_is_told_of_the_whole_stream",
     "etcd/test_watch.py::test_progress_comes_behind_all_events",
 )
