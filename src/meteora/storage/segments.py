@@ -50,7 +50,7 @@ MAX_AHEAD: Final = 4
 Write = Callable[[SegmentFile, int, bytes], None]
 """A function that writes whole blocks to a file at an offset."""
 
-_NO_STATE: Final = "no write is readable, although the log has been written to"
+_NO_STATE: Final = "no log record is readable, although the log has been written to"
 
 
 _new: Final = tuple.__new__

@@ -218,9 +218,9 @@ def test_log_without_a_readable_frame_is_no_new_log(tmp_path: Path) -> None:
     content = bytearray(file.read_bytes())
     content[BLOCK_BYTES] ^= 1
     file.write_bytes(content)
-    with pytest.raises(Corruption, match="no write is readable"):
+    with pytest.raises(Corruption, match="no log record is readable"):
         Segments(SegmentFolder(tmp_path), 1, SMALL_BYTES).load(0)
-    with pytest.raises(Malformed, match="no write is readable"):
+    with pytest.raises(Malformed, match="no log record is readable"):
         read_last_state(SegmentFolder(tmp_path))
 
 

@@ -141,7 +141,7 @@ def _text(value: object, place: str, *, is_exact: bool = False) -> str:
         case list() if not any(isinstance(each, list) for each in value):
             items = [_text(each, place, is_exact=is_exact) for each in value]
             if is_exact and any(not item or "," in item for item in items):
-                raise ConfigurationError(f"{place} has an empty name, or one with a comma, which a node can't match")
+                raise ConfigurationError(f"{place} lists an empty name, or one with a comma: correct or remove it")
             return ",".join(items)
         case list() | dict():
             raise ConfigurationError(f"{place} has nested settings: expected a value, or a list of values")
