@@ -23,7 +23,7 @@ from meteora.pb import common_pb2, maintenance_pb2
 from meteora.pb.etcd import kv_pb2, rpc_pb2
 
 COMPARED_MS: Final = 2 * JITTER_MS
-"""Milliseconds at the end of a timeline in which a matching timestamp does not replace comparing the events."""
+"""Length in milliseconds of the timeline's tail, where events are compared even if the timestamps match."""
 
 TIMED_REVISIONS: Final = 5_000
 """Maximum revisions per timestamp request."""

@@ -48,7 +48,7 @@ class Holder(Protocol):
 
 @dataclass(slots=True)
 class _Share:
-    """The held bytes of one holder."""
+    """One `Holder`'s buffered byte count and stall timer."""
 
     since: float
     count: int = 0

@@ -27,7 +27,7 @@ class Attachments:
         self._may_step = True
 
     def are_applied(self, lease: int, index: int, applied: int) -> bool:
-        """Return whether the entries after `applied`, up to `index`, are known to attach no key to a lease."""
+        """Return whether the entries after `applied`, up to `index`, are known to attach no key to `lease`."""
         if applied >= index:
             return True
         if self._searched_index < index and self._may_step:

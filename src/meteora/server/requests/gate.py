@@ -70,7 +70,7 @@ class _CachedToken(NamedTuple):
     caller: Caller
     digest: bytes
     ttl_ms: int
-    """Milliseconds of validity that each use ensures; 0 if the token's expiry is fixed."""
+    """Sliding TTL in milliseconds, renewed on use; 0 if the token's expiry is fixed."""
 
 
 class Gate:
