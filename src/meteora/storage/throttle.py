@@ -22,7 +22,7 @@ releases the GIL only when it waits or after the switch interval.
 
 URGENT_SLICE_SECONDS: Final = 0.001
 URGENT_PAUSE_SECONDS: Final = 0.00005
-"""Time slice and sleep in seconds for work that blocks requests. The pause is just enough for the loop to get the GIL."""
+"""Time slice and sleep in seconds while requests wait. The pause is just enough for the loop to get the GIL."""
 
 MAX_URGENT_SLICE_SECONDS: Final = 0.004
 """Upper limit in seconds for an extended slice, divided among the urgent jobs. A busy loop prolongs a pause, so the
