@@ -20,7 +20,7 @@ class NodeCounts:
     applied_writes: int = 0
     """Applied writes, whichever node received them."""
     batch_operations: int = 0
-    """Operations that clients of this node sent in batches."""
+    """Operations in the `Batch` requests that this node has started to serve."""
     slow_applies: int = 0
     snapshots_sent: int = 0
     snapshots_not_sent: int = 0
@@ -45,7 +45,7 @@ class Load:
 
     writes_pending: int
     writes_failed: int
-    """Failed writes since startup."""
+    """The value of `PendingWrites.failed`, counted since startup."""
     reads_pending: int
     read_rounds: int
     """ReadIndex rounds since startup."""

@@ -68,7 +68,7 @@ class PeerInbox:
 
     @property
     def is_lone_founder(self) -> bool:
-        """Whether this node bootstrapped from an empty directory and has always been the only member."""
+        """Whether this node has `NodeSettings.is_founder` set and has always been the only member."""
         members = self._membership.members
         return self._is_founder and len(members.by_id) == 1 and not members.removed
 

@@ -67,8 +67,8 @@ count limit applies only during a RocksDB write stall or a long-running command,
 """
 
 APPLIED_AT_ONCE_BYTES: Final = 1 << 20
-"""Maximum bytes of entries that one pass applies; the last entry may exceed the limit. A backlog can build up behind a
-slow entry.
+"""Maximum bytes of command entries that one pass applies; the last entry may exceed the limit. A backlog can build up
+behind a slow entry.
 """
 
 MIN_ENTRY_BYTES: Final = 1 << 10
@@ -243,7 +243,7 @@ class MainLoop:
         if self.barriers.is_due and self._reaches_leader():
             payloads.append(self.state_machine.batches.encode([self.barriers.take(self._loop.time())]))
         if self.writes.has_queued and self.raw.leader_id and not self.raw.transferee and not self.rights.holds_writes:
-            # While applying lags, writes stay in the fair queue.
+            # While applying lags, take one entry at a time, so that the other writes stay in the fair queue.
             batches = self.writes.take_batches(self._loop.time(), 1 if self._to_apply else self._proposed_at_once)
             payloads += [self.state_machine.batches.encode(commands) for commands in batches]
         if not payloads and self.state_machine.has_work and self._is_idle_leader():

@@ -152,7 +152,7 @@ class Node:
             clock=self._loop.time,
             election_seconds=settings.election_seconds,
         )
-        """The lease manager, which is active while this node is the leader."""
+        """The lease manager, which renews and expires leases while this node is the leader."""
         self.scans = Scans(self._state_machine, self.catch_up, self.fail)
         """State scans for backups and exports."""
         self.watches = Watches(
@@ -358,8 +358,8 @@ class Node:
         """Apply a command at most once, under its client's request id.
 
         The future completes when the command is durable on a quorum and applied locally. It yields the result, or None
-        if this node did not observe one (see `WriteResult`). Raises `Overloaded`, `NotApplied` or `OutcomeUnknown`,
-        immediately or from the future. The caller may cancel the future.
+        if this node did not observe one (see `WriteResult`). Raises `Overloaded`, `NoRoom`, `NotApplied` or
+        `OutcomeUnknown`, immediately or from the future. The caller may cancel the future.
         """
         self._lifecycle.ensure_running(may_be_applied=command.retry)
         result = self._writes.add(command, deadline, client)

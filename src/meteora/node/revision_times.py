@@ -22,7 +22,9 @@ from meteora.state.machine import StateMachine
 from meteora.state.timeline import Clocks, Timeline, first_from
 
 MARK_SECONDS: Final = 1.0
-"""Minimum seconds between the revision timestamps (marks) that a node records. A replicated one costs a log entry."""
+"""Minimum seconds between the revision timestamps (marks) that a node records on one `Timeline`. A replicated mark
+costs a log entry.
+"""
 
 IDLE_MARK_SECONDS: Final = 60.0
 """Seconds between clock readings while an idle cluster has history to expire. A short retention shortens the interval.
@@ -93,7 +95,7 @@ class RevisionTimes:
         return running_seconds
 
     def _note_outage(self, now: float, latest: int) -> None:
-        """Exclude from the running time any period without a leader, and process pauses that delay a timestamp."""
+        """Exclude from the running time periods without a leader, and long process pauses that delay a timestamp."""
         seconds, self._checked_at = now - self._checked_at, now
         has_leader, marks = self._raw.leader_id, self.timeline.marks
         if has_leader and seconds <= MARK_SECONDS + self._settings.election_seconds:
@@ -139,7 +141,7 @@ class RevisionTimes:
         return [time_of(revision) for revision in revisions]
 
     def revision_at(self, unix_time: float) -> int | None:
-        """Return the latest revision known to exist at a time, or None if the time predates the history.
+        """Return the latest revision known to exist at a time, or None if no uncompacted one is known.
 
         See `times_of` for errors.
         """

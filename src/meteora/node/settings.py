@@ -28,7 +28,9 @@ class NodeSettings:
     entries gets a snapshot.
     """
     is_founder: bool = False
-    """Whether this data directory bootstrapped its cluster from empty, as opposed to a join, restore or recovery."""
+    """Whether the data directory records that it bootstrapped its cluster from empty, as opposed to a join, restore or
+    recovery.
+    """
     note_caught_up: Callable[[], Awaitable[bool]] | None = None
     """The callback that persists that this new member has caught up. None if the directory is not marked as a new
     member.

@@ -154,7 +154,7 @@ class Upkeep:
         self.changes.expire(now, why)
 
     def _check_log_write(self) -> None:
-        """Log a stalled log write, and try to transfer leadership once it exceeds an election timeout.
+        """Log a stalled log write, and try to transfer leadership once `slow_seconds` exceeds an election timeout.
 
         The transfer requires an active quorum without this node, because a slow leader is better than none.
         """
@@ -181,7 +181,10 @@ class Upkeep:
                 self.raw.transfer_leader(successor)
 
     def _replicated_index(self) -> int:
-        """Return the index up to which no follower needs the log. Ignore inactive ones if a snapshot fits on disk."""
+        """Return the applied index, capped on a leader by its followers' match indexes.
+
+        Inactive followers are ignored if a snapshot fits on disk.
+        """
         status, active = self.raw.status(), self.raw.heard
         snapshot_fits = self.space.own.stored_bytes < self.space.own.free_bytes
         needed = (each.match_index for peer, each in status.peers.items() if peer in active or not snapshot_fits)

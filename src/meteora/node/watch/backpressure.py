@@ -1,7 +1,7 @@
 """Watch backpressure: briefly delays client writes so that lagging watches can catch up.
 
-Writes wait only for a stream whose client reads promptly but is barely catching up. They are held for up to about half
-of the time. Raft messages, keepalives, lease expiry and reads are not held.
+A hold starts only for a stream whose client reads promptly but is barely catching up. Writes are held for up to about
+half of the time. Replication, keepalives, lease expiry and reads are not held.
 """
 
 import asyncio

@@ -125,8 +125,8 @@ class WatchStream:
     def watch(self, selection: Selection, start_revision: int = 0, *, notifies: bool = False) -> Watch:
         """Start a watch at `start_revision`, or at the next revision if that is 0.
 
-        With `notifies`, an idle watch gets periodic progress notifications. Raises `Overloaded` if there are too many
-        watches.
+        With `notifies`, the watch gets periodic progress notifications while it is live and idle. Raises `Overloaded`
+        if there are too many watches.
         """
         return self._watches.add(self, selection, start_revision, notifies=notifies)
 
@@ -259,7 +259,7 @@ class WatchStream:
         self._watches.queued_bytes -= events.size_bytes
 
     def drop_events(self) -> dict[Watch, int]:
-        """Drop all queued events. Return the revision from which each affected watch must resume."""
+        """Drop queued events and `Progress` items. Return the first dropped revision of each active watch."""
         starts: dict[Watch, int] = {}
         kept: deque[bytes | Events | Progress | Compacted] = deque()
         for item in self._queue:

@@ -12,12 +12,12 @@ An active watch is in one of three states:
 A state transition preserves the watch's position and happens within one event loop iteration. So no event is lost or
 duplicated.
 
-The header revision of a watch's events never covers events that are still unsent, because some clients resume after
-that revision.
+The header revision of a watch's events never covers that watch's unsent events, because some clients resume after that
+revision.
 
-Watches that are behind at the same time form a *convoy*, up to the revision current at that time. Each page starts at
-the slowest watch of the batch's oldest convoy, and also serves watches ahead of it. So new watches can't starve an
-older convoy.
+Watches read the history in groups called *convoys*. A watch leaves its convoy once it passes `Watch.convoy_until`. A
+batch's main page starts at the slowest watch of its oldest convoy, and also serves watches ahead of that one. So new
+watches can't starve an older convoy.
 
 A snapshot includes the history. After one is installed, live watches resume from that history.
 """
@@ -418,7 +418,7 @@ class Watches:
             self._serve_behind(stream)
 
     def _send_recent(self, watch: Watch) -> None:
-        """Make a lagging watch live, if its missing changes are uncompacted, in memory and within `PART_BYTES`."""
+        """Make a lagging watch live, if its missing changes are few, uncompacted, in memory and within `PART_BYTES`."""
         start, selection, revisions = watch.next_revision, watch.selection, self._state_machine.revisions()
         changes = self._state_machine.reader.recent_changes(start)
         if changes is None or revisions is None or start <= revisions.compacted:
@@ -523,7 +523,10 @@ class Watches:
                 self._send_page(page, starts)
 
     def _send_page(self, page: Page, starts: dict[Watch, int]) -> None:
-        """Queue the events from a page of history. Cancel watches whose events are compacted or too large."""
+        """Queue the events from a page of history, except for streams above `MAX_STREAM_BYTES`.
+
+        Cancel watches whose events are compacted or too large.
+        """
         receivers: dict[tuple[Selection, int, WatchStream], list[Watch]] = {}
         for watch, start in starts.items():
             # A watch may have been cancelled or rewound while the thread was reading.
