@@ -114,7 +114,7 @@ class Leases:
         self._clearing_records: set[int] = set()
         """Leases whose recorded remaining TTL is being cleared."""
         self._revoked_by: dict[int, int] = {}
-        """For each lease that this leader has proposed to revoke, the index by which that is applied."""
+        """By lease, the index by which a recently proposed revocation will be applied if it commits."""
         self._timed_entry = (0, self._ticked_at)
         """The sample for measuring log latency: an index, and the time at which it was the last index."""
         self._is_log_slow = False
@@ -268,7 +268,7 @@ class Leases:
     # Requests
 
     def has_ample_time(self, lease: int) -> bool:
-        """Return whether a lease has a TTL of at least `AMPLE_TTL_SECONDS` and no recorded remaining TTL.
+        """Return whether `lease` has a TTL of at least `AMPLE_TTL_SECONDS` and no recorded remaining TTL.
 
         Such a lease is usually far from expiry. Works on any node.
         """
@@ -327,7 +327,7 @@ class Leases:
         return found.ttl_seconds if is_renewed and not self._times.is_recorded(lease) else UNDECIDED
 
     def _take_back(self, lease: int) -> None:
-        """Queue a command that clears a lease's recorded remaining TTL, unless the lease has expired."""
+        """Start clearing the recorded remaining TTL of `lease`, unless that is in progress or the lease has expired."""
         is_over = not self._times.remaining_seconds(lease, self._now())
         if self._times.is_recorded(lease) and lease not in self._clearing_records and not is_over:
             self._clearing_records.add(lease)

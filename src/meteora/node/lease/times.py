@@ -91,7 +91,7 @@ class LeaseTimes:
         return True
 
     def is_recorded(self, lease: int) -> bool:
-        """Return whether the next leader might give a lease less than its full TTL."""
+        """Return whether the remaining TTL of `lease` is recorded, or is about to be."""
         return lease in self._recorded
 
     def take_back(self, lease: int) -> None:

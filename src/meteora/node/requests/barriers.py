@@ -2,7 +2,7 @@
 
 A timeout can't distinguish them, and resending every late write would overload a slow link. Leaders also drop proposals
 silently. But the stream to the leader and the log preserve the order of a node's proposals. So the node sends a barrier
-after its late writes. Once it applies the barrier, each earlier write is either applied or lost.
+after its late writes. Once it applies the barrier, each write that it proposed earlier is either applied or lost.
 
 A barrier deletes a nonexistent key, so leaders of every release accept it, and it creates no revision. A false positive
 only costs a duplicate, which the state machine ignores.

@@ -41,7 +41,7 @@ class KeyspaceChanges:
     """One node's interface for keyspace writes.
 
     Writes can raise the errors of `Node.write`, and `ChangeRefused` below `LEVEL_OF_REVISIONS`. An accepted retry with
-    the same request id gets the original result while that is retained.
+    the same request id gets the original result while that is retained. After `transact`, `kept` reads that result.
     """
 
     def __init__(
@@ -79,7 +79,7 @@ class KeyspaceChanges:
     ) -> Written:
         """Apply a transaction like `Node.write`. If the future yields None, `kept` may have the result.
 
-        With `uses_reserve`, a full store accepts the transaction while the reserve lasts, unless it deletes a range.
+        With `uses_reserve`, its puts may use the reserve space of a full store, unless it also deletes a range.
         """
         reach = Reach(transaction)
         if reach.deleted_ranges:
@@ -119,7 +119,11 @@ class KeyspaceChanges:
     async def _ensure_history_fits(
         self, ranges: list[tuple[bytes, bytes]], deadline: float, request_id: RequestId | None, client: Client
     ) -> None:
-        """Reject a delete whose history could fill a disk. That node could fail, and fail again on every restart."""
+        """Reject a delete whose estimated history exceeds half the free space of `SpaceMonitor.fullest_disk`.
+
+        `SMALL_DELETION_BYTES` are always allowed. A node whose disk fills up could fail, and fail again on every
+        restart.
+        """
         fullest = self._space.fullest_disk()
         if fullest is None:
             return
@@ -179,7 +183,7 @@ class KeyspaceChanges:
 
     def begin_grant(self, lease: int, ttl_seconds: int, deadline: float, client: Client = None) -> None:
         """Try to queue a lease grant ahead of the client's next write, without waiting for the result."""
-        # The write hits the same error, and reports whether an earlier attempt may have been applied.
+        # Leave errors to the client's write, which reports whether an earlier attempt may have been applied.
         with suppress(NoRoom, NotApplied, Overloaded):
             self._ensure_accepted(None, needs_space=True)
             self._begin(CommandKind.GRANT_LEASE, Grant(lease, ttl_seconds).encode(), deadline, None, client=client)
@@ -220,13 +224,16 @@ class KeyspaceChanges:
 
 
 def _kind_of(reach: Reach) -> CommandKind:
-    """Return the command kind. A transaction that could block the event loop gets its own entry."""
+    """Return the command kind. A transaction with ranges, `read_values` or many keys gets its own entry."""
     may_be_long = bool(reach.ranges or reach.read_values) or len(reach.keys) > LONG_KEYS
     return CommandKind.RANGE_TRANSACTION if may_be_long else CommandKind.TRANSACTION
 
 
 async def before_retry(read: Callable[[], Awaitable[_T]]) -> _T:
-    """Run a read that checks a retried write. Raises `OutcomeUnknown` if the read can't be served."""
+    """Run a read that checks a retried write.
+
+    Raises `OutcomeUnknown` in place of `HistoryGone`, `NotApplied` and `Overloaded`.
+    """
     try:
         return await read()
     except (HistoryGone, NotApplied, Overloaded) as cause:

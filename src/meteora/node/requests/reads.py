@@ -215,7 +215,7 @@ class ReadRounds:
                 read.deadline = max(read.deadline, deadline)
 
     def expire(self, now: float, why: str) -> None:
-        """Fail the reads that are past their deadline, and drop cancelled ones."""
+        """Fail the reads that are past their deadline, and drop cancelled reads from the queues."""
         _alive(self._running, now, "the disk did not respond in time", NotRead)
         self._expire_queued(now, why)
 

@@ -3,10 +3,10 @@
 A ReadIndex round guarantees that. Entries after the last permission change need not be applied, so a large delete
 usually does not delay lease renewals.
 
-An up-to-date leader skips the round for a write that it queues immediately. It knows all changes up to its own term,
-and an entry that it appends after a later leader's change is never committed. Only the node's own retry could deliver
-such a write to the later leader. So if the node then loses leadership with writes pending, it forwards none until it
-has caught up. It fails those writes if permissions have changed since.
+An up-to-date leader can skip the round for a write that it queues immediately. It knows all changes up to its own term,
+and an entry that it appends after a later leader's change is never committed. Only the node itself could forward such a
+write to the later leader. So if the node then loses leadership with writes pending, it forwards none until it has
+caught up. It fails those writes if permissions have changed since.
 """
 
 import asyncio
@@ -85,7 +85,7 @@ class Rights:
         return self._state_machine.applied_index >= index
 
     async def confirm_lease(self, lease: int, deadline: float, client: Client) -> None:
-        """Wait as `confirm` does, and until the state has every key that an acknowledged write attached to a lease."""
+        """Wait as `confirm` does, and until the acknowledged writes that attach keys to `lease` are applied."""
         self._lifecycle.ensure_running()
         self._lifecycle.wake()
         read = self._reads.add(b"", deadline, client=client)
@@ -117,7 +117,7 @@ class Rights:
         return self._state_machine.users.revision == revision
 
     def _are_applied(self, index: int) -> bool:
-        """Return whether all permission changes up to a committed index are known to be applied."""
+        """Return whether all permission changes up to the committed `index` are known to be applied."""
         applied = self._state_machine.applied_index
         if applied >= index:
             return True
@@ -153,7 +153,7 @@ class Rights:
 
 
 def changes_permissions(entry: Entry) -> bool:
-    """Return whether an entry may change auth data other than tokens. Most entries need no decoding."""
+    """Return whether `entry` may change auth data other than tokens. Most entries need no decoding."""
     if entry.kind is not EntryKind.COMMAND or not has_kind(entry.data, CommandKind.CHANGE_USERS):
         return False
     try:

@@ -46,8 +46,8 @@ class Staleness:
         self.current_until: float | None = None
         """The state has all writes that were acknowledged before this time. None: not known."""
         self.is_behind = True
-        """Whether the state may lack writes acknowledged more than `BEHIND_SECONDS` ago, for example after startup. It
-        can be outdated after a process pause, so callers must not grant access based on it.
+        """Whether the state may lack writes acknowledged more than `BEHIND_SECONDS` ago, for example after startup. The
+        flag can be outdated after a process pause, so False does not prove that permissions are current.
         """
         self._probed_at = float("-inf")
         self._probe: asyncio.Future[bytes | None] | None = None

@@ -36,7 +36,7 @@ MAX_PENDING_BYTES = 64 << 20
 """Limit on the bytes of encoded pending commands, not counting the reserve of `meteora.fairness`."""
 
 MAX_BATCH_BYTES = 1 << 20
-"""Maximum bytes of writes per proposal, unless one write is larger. Applying them can block the event loop."""
+"""Maximum bytes that `take_batches` returns, unless one write is larger. Applying them can block the event loop."""
 
 MAX_IN_FLIGHT_BYTES = 4 * MAX_BATCH_BYTES
 """In-flight bytes at which the node stops proposing queued writes. Four batches fill the pipeline: the link to the
@@ -97,7 +97,7 @@ class PendingWrite:
         self.retries: list[asyncio.Future[WriteResult | None]] | None = None
         """The futures of callers that sent the same write again."""
         self.sent_at: float | None = None
-        """When the write last left the queue, in the event loop's time; None if never."""
+        """The event loop time at which the write was last proposed; None if never."""
         self.is_queued = True
         self.has_missed_entry = False
         """Whether the write has been first in the queue without fitting into the batch."""
@@ -157,7 +157,7 @@ class PendingWrites:
         self._held_writes = Holdings(lambda: [(write.client, 1) for write in self.pending()])
         self._held_bytes = Holdings(lambda: [(write.client, write.size_bytes) for write in self.pending()])
         self.refusal = ""
-        """Why puts are refused; empty if they are accepted."""
+        """The reason for refusing puts during a space alarm; otherwise empty."""
         self.failed = 0
         """The number of writes that timed out, were aborted, had an expired session, or were rejected for overload or
         space.
