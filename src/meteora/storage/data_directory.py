@@ -1,16 +1,18 @@
-"""A node's locked store, and updates to its identity and markers. `meteora.storage.layout` lists the files.
+"""A node's locked data directory, with its identity file and marker files.
 
-    identity-in-state           the instance id, as a decimal line, once the state on disk names that instance
-    catching-up                 marks a new or unconfirmed member that must still catch up. The file is empty,
-                                or holds the role of the member that the node is about to replace (voter or replica),
-                                or lists the unconfirmed members of its state: one line "witness INSTANCE_ID" each,
-                                with the id in 16 hex digits
+`meteora.storage.layout` lists the files. This module writes two markers:
 
-A crash may lose `promises` and `identity-in-state`. `identity` and `catching-up` are written by an atomic, fsynced
-rename. For crash safety:
+- `identity-in-state` records that the state on disk contains this node's instance id. It holds that id in decimal.
+- `catching-up` records that the node must catch up before it serves clients. It may be empty. If the node is about to
+  replace a member, it may hold that member's role ("voter" or "replica"). If peers must confirm that the state belongs
+  to their cluster, it lists the instance ids of the state's members, one "witness ID" line each (16 hex digits).
 
-- `identity` is removed after raft/ and kv/. Without it, they are not treated as this node's data.
-- A removed-* or damaged-* directory without `identity` is incomplete. The next attempt to set state aside reuses it.
+Crash safety:
+
+- `identity` and `catching-up` are written by an atomic, fsynced rename. A crash may lose `promises` and
+  `identity-in-state`.
+- This module removes `identity` after raft/ and kv/, because databases without an identity count as corrupt.
+- A removed-* or damaged-* directory without `identity` is left over from an interrupted move. A retry reuses it.
 """
 
 import itertools
@@ -351,7 +353,7 @@ def _new_aside(root: Path, prefix: str, now: datetime) -> Path:
 
 
 def _release(lock: DirectoryLock) -> None:
-    """Chown files created as root to the directory's owner, unless the lock is lost. Then release the lock."""
+    """Restore file ownership with `give_to_owner`, unless the lock is lost. Then release the lock."""
     if not lock.is_lost():
         give_to_owner(lock.root, lock.layout)
     lock.close()

@@ -105,7 +105,7 @@ class Leadership:
         return 0 if self.hears(peer) else self._silent_ticks.get(peer, 0)
 
     async def wait_for_leader(self, deadline: float) -> bool:
-        """Wait until the leader and its address are known. Return False on timeout or if the node stops."""
+        """Wait until the leader and its address are known. Return False if the deadline or shutdown comes first."""
         while self._raw.leader_id not in self._membership.members.by_id:
             if self._lifecycle.is_over or self._loop.time() >= deadline:
                 return False
@@ -153,9 +153,9 @@ class Leadership:
     async def transfer_to(self, successor: int, deadline: float) -> None:
         """Transfer leadership to the voter `successor`, and wait until it is the leader.
 
-        There is only one attempt, limited to an election timeout, because a transfer blocks writes. Raises `NotApplied`
-        if this node is not the leader or a third node is elected, and `OutcomeUnknown` on timeout: `successor` may
-        still take over.
+        There is only one attempt, because a transfer blocks writes. The core aborts it if this node still leads after
+        an election timeout. Raises `NotApplied` if this node is not the leader or a third node is elected, and
+        `OutcomeUnknown` on timeout: `successor` may still take over.
         """
         self._lifecycle.ensure_running()
         if not self._raw.leads:

@@ -50,7 +50,7 @@ class Member(NamedTuple):
     client_urls: tuple[str, ...] = ()
     """The member's recorded client URLs, if any. The `ABSENT` marker may follow them."""
     moved_from: str = ""
-    """The Raft address that an operator has replaced, kept until the member advertises a different one."""
+    """The Raft address that an operator has replaced, at which the member may still be running. Empty if none."""
 
     @property
     def is_absent(self) -> bool:
@@ -150,7 +150,7 @@ class Members(NamedTuple):
         return min(set(range(1, len(taken) + 2)) - taken)
 
     def was_removed_long_ago(self, node_id: int, instance_id: int) -> bool:
-        """Return whether another member was removed after this former member.
+        """Return whether this instance is a recorded former member, and another member was removed after it.
 
         If so, a quorum of the remaining members knows of the earlier removal. A leader proposes a change only after
         applying the previous one, so any node that persisted the later entry also persisted the commit of the earlier

@@ -99,7 +99,7 @@ class Membership:
 
     @property
     def is_admitted(self) -> bool:
-        """Whether the membership lists this instance id. A record without one may be for an earlier node."""
+        """Whether this node's member record has its instance id. Instance id 0 may denote an earlier node."""
         member = self.members.by_id.get(self._node_id)
         return member is not None and member.instance_id == self._instance_id
 
@@ -129,7 +129,7 @@ class Membership:
         self._run_ids = {each: run for each, run in known.items() if each == peer or each in self.members.by_id}
 
     def has_other_process(self, peer: int, instance_id: int, run_id: int) -> bool:
-        """Return whether this node is connected to the same instance under a different run id.
+        """Return whether the instance is a member to which this node is connected under a different run id.
 
         Earlier releases have run id 0, which never conflicts.
         """

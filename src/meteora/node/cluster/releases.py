@@ -54,7 +54,7 @@ class Releases:
         self._proposed = (term, level)
 
     def proposed_in(self, term: int) -> int:
-        """Return the level that this node has proposed in a term; 0 if none."""
+        """Return the level of this node's last proposal if it was made in `term`, otherwise 0."""
         return self._proposed[1] if self._proposed[0] == term else 0
 
     def older_than(self, level: int, members: Members) -> str:

@@ -3,8 +3,9 @@
 A removal takes effect on each member when that member applies it. Until a quorum of the remaining voters has applied
 it, they may need the removed node's vote to elect a leader. Stopping too early can therefore leave the cluster stuck.
 
-A member that has applied the removal refuses the node's messages. So the removed node reconnects periodically and
-counts the refusals. One refusal is enough if its sender knows of a later removal (`Members.was_removed_long_ago`).
+A member that has applied the removal refuses the node's messages. So a node that has applied its own removal reconnects
+periodically and counts the refusals. One refusal is enough if its sender knows of a later removal
+(`Members.was_removed_long_ago`), or if the node has not applied its removal.
 """
 
 import asyncio

@@ -5,9 +5,9 @@ Index and term prove little, since clusters use the same numbers. But instance i
 of its members. So a state that contains this directory's instance id is assumed to be from the same cluster.
 
 A new member's state lacks its own instance id at first. Before it opens to clients, the member flushes a state with the
-id and writes a marker to its directory. Startup also writes the marker if it finds such a state. From then on, any
-state next to a compacted log must contain the id. Before that, local data may be inconclusive, and the peers decide
-(`meteora.server.start.confirmation`).
+id and tries to write the `identity-in-state` marker. Startup also tries to write it on finding such a state. With the
+marker, any state next to a compacted log must contain the id. Without it, local data may be inconclusive, in which case
+the peers decide (`meteora.server.start.confirmation`).
 
 Earlier releases write no such marker, and after a crash an open member's admission may be only in the log. Releases up
 to 0.4.0 also neither mark new members nor write `promises`. Startup tries to create that file, after marking the member

@@ -70,7 +70,7 @@ class SnapshotSending:
         self._lifecycle.wake()
 
     async def _is_sent(self, peer: int, transport: Transport) -> bool:
-        """Send a snapshot to the peer and return whether that succeeded. Pause after an error."""
+        """Send a snapshot and return whether that succeeded. Pause after `SnapshotNotSent` or `DiskFull`."""
         try:
             # The peer continues with the entries after the snapshot, so the log must still have them.
             async with self._outgoing.lent(self._log.first_index() - 1) as source:
