@@ -548,8 +548,8 @@ class NodeConfig:
     def kv_address(self) -> str:
         """The advertised host:port of this node's KV service.
 
-        Every member needs one. A node with only Unix sockets advertises its Raft address, so that clients can't reach
-        an unrelated store by mistake.
+        Every member needs one. If all URLs in `client_urls` and `client_listeners` are Unix sockets, this is the Raft
+        address, so that clients can't reach an unrelated store by mistake.
         """
         urls = (*self.client_urls, *map(self._advertised, self.client_listeners), self.peer_url)
         return str(next(url.address for url in urls if not url.address.is_unix))

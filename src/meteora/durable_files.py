@@ -23,7 +23,7 @@ class SyncFailed(OSError):
 def make_directory(path: Path, mode: int = 0o770) -> None:
     """Create a directory and its parents durably. Raises `OSError`.
 
-    `mode`, less the umask, applies only if the directory is new. Parents get the default mode.
+    `mode`, less the umask, applies only if the directory is new. New parents get 0o777, less the umask.
 
     An existing directory's entry is also synced, unless it is a mount point or its parent is unreadable. `mkdir` or a
     killed process may have left it unsynced.

@@ -32,5 +32,5 @@ def parse_duration(text: str) -> float:
 
 
 def transfer_seconds(size_bytes: int) -> float:
-    """Return the transfer time at 1 Mbit/s, the link speed assumed by timeouts that can't observe progress."""
+    """Return the transfer time at 1 Mbit/s. Callers use it to extend timeouts for large transfers."""
     return size_bytes * 8 / 1_000_000

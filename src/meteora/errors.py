@@ -5,7 +5,7 @@
     ├── StartupError            the node can't start
     │   ├── AddressInUse        the listen address can't be bound
     │   ├── DataDirectoryError  the data directory is unusable, for example not writable or in use
-    │   │   ├── DirectoryDamaged  incomplete, outdated, or with a corrupt identity
+    │   │   ├── DirectoryDamaged  untrustworthy, for example incomplete or outdated
     │   │   └── DirectoryMoved    the path now points elsewhere: the node stops
     │   └── JoinRefused         this node can't join; the message says why
     ├── InternalError           an unexpected failure: the node stops
@@ -14,10 +14,10 @@
     │   ├── DiskFull            not enough space
     │   └── Corruption          a checksum mismatch or malformed data
     ├── ReleaseTooOld           the cluster uses features of a later release: the node stops and keeps its data
-    ├── StateDiverged           this node's state differs from its peers' at the same index: the node stops
+    ├── StateDiverged           this node's state does not match its cluster's: the node stops using it
     ├── ClaimedByOtherCluster   a member lost its data and bootstrapped a second cluster: it stops and keeps its data
     ├── SnapshotDamaged         a snapshot is unusable; the node's state is unchanged
-    ├── BackupDamaged           a backup file is unusable; nothing was restored
+    ├── BackupDamaged           a backup or etcd's data is unusable; nothing was restored
     ├── ArchiveError            an archive is unusable
     │   ├── ArchiveUnavailable  the directory or bucket is inaccessible; a retry may succeed
     │   ├── ArchiveDamaged      a file or a revision is missing or corrupt; the message names it
@@ -26,7 +26,7 @@
         ├── InvalidRequest      the request is invalid or exceeds a limit: not applied
         │   └── TooCostly       the request exceeds a resource limit
         ├── Overloaded          a queue is full or a limit was reached: not applied
-        ├── NoRoom              a space alarm is active: not applied, unless also an OutcomeUnknown
+        ├── NoRoom              too little space for the write: not applied, unless also an OutcomeUnknown
         ├── NotApplied          not served, for example for lack of a leader: definitely not applied
         │   └── NotRead         a disk read on this node timed out
         ├── OutcomeUnknown      a write's result is unavailable: it may or may not be applied
@@ -34,7 +34,7 @@
         ├── HistoryGone         the required history is unavailable: not applied
         ├── Unauthenticated     no valid credentials: not applied, log in
         ├── PermissionDenied    the caller may not make this request: not applied
-        ├── ChangeRefused       a membership, user or similar operation was rejected; the message says why
+        ├── ChangeRefused       an operation, such as a membership change, was rejected or aborted
         └── ...                 errors that only clients raise, in `meteora.client.errors`
 
 The Raft core has its own hierarchy in `meteora.raft.errors`, because it does not depend on the rest of Meteora.
@@ -84,7 +84,7 @@ class DataDirectoryError(StartupError, _PathAwareError):
 
 
 class DirectoryDamaged(DataDirectoryError):
-    """The data directory is incomplete or outdated, or its identity is corrupt. Also raised at runtime."""
+    """The data directory can't be trusted, for example because it is incomplete or outdated. Also raised at runtime."""
 
 
 class DirectoryMoved(DataDirectoryError):
@@ -122,11 +122,11 @@ SALVAGE_ADVICE = "If this is the last copy, `meteora etcd-snapshot --salvage` ca
 
 
 class ReleaseTooOld(_PathAwareError):
-    """Data on this disk or in the cluster's log requires a later release. The process must stop."""
+    """Stored or replicated data has a feature level that requires a later release. A node must stop."""
 
 
 class StateDiverged(MeteoraError):
-    """This node's state differs from its peers' after applying the same log. The process must stop."""
+    """This node's state does not match its cluster's. The node must stop using that state."""
 
 
 class ClaimedByOtherCluster(MeteoraError):
@@ -138,7 +138,7 @@ class SnapshotDamaged(_PathAwareError):
 
 
 class BackupDamaged(_PathAwareError):
-    """A file is not a usable backup, for example because it is truncated. Nothing was restored."""
+    """A backup or etcd's data is unusable, for example because a file is truncated. Nothing was restored."""
 
 
 class ArchiveError(_PathAwareError):
@@ -182,11 +182,14 @@ class Overloaded(RequestError):
 
 
 NO_ROOM = "no room for more"
-"""Prefix of `NoRoom` messages. Clients match on it, because other errors have the same status code."""
+"""Prefix of a node's `NoRoom` messages. Clients match on it, because other errors have the same status code."""
 
 
 class NoRoom(RequestError):
-    """A space alarm is active. The request had no effect, unless the error is also an `OutcomeUnknown`."""
+    """A space alarm is active, or a delete's history would need too much disk space.
+
+    The request had no effect, unless the error is also an `OutcomeUnknown`.
+    """
 
 
 class NotApplied(RequestError):
@@ -225,4 +228,4 @@ class PermissionDenied(RequestError):
 
 
 class ChangeRefused(RequestError):
-    """The cluster rejected a request, such as a membership change or a user operation; the message says why."""
+    """An operation, such as a membership change or a migration, was rejected or aborted; the message says why."""

@@ -11,7 +11,7 @@ from typing import Final, Generic, TypeAlias, TypeVar
 T = TypeVar("T")
 
 Client: TypeAlias = Hashable
-"""The host and port of a connection. None stands for the node itself."""
+"""The key that identifies a client, normally its connection's host and port. None if no client is specified."""
 
 RESERVE_SHARE: Final = 8
 """Divisor for the default reserve: an extra eighth of a limit is available to clients with low usage."""

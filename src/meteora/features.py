@@ -1,8 +1,8 @@
 """The cluster feature level: a version number for the formats that all members understand.
 
 A release supports all levels up to `SUPPORTED_LEVEL`, and members report that level to each other. A cluster moves to
-the highest level that all members support, including learners. Once every member has reported, the leader raises the
-level with a log command, so that all replicas switch at the same index.
+the highest level that all members support, including learners. The leader waits until every member is active and has
+reported. It raises the level with a log command, so that all replicas switch at the same index.
 
 | level | since | adds |
 |-------|-------|--------|
@@ -12,7 +12,7 @@ level with a log command, so that all replicas switch at the same index.
 | 3     | 0.4.0 | a compaction also removes the values that the compacted revision replaced |
 | 3     | 0.4.0 | limits on how much data a transaction compares or retains |
 | 3     | 0.4.0 | the command that raises the revision; `founder`, `claimed`, `committed_revision` in an identity |
-| 3     | 0.4.0 | an auth change never shortens a token's lifetime |
+| 3     | 0.4.0 | replicas ignore a token renewal whose expiry time is earlier than the stored one |
 | 3     | 0.4.0 | the command that timestamps a revision, and timeline records |
 | 3     | 0.4.0 | compares on the number of keys in a range |
 | 3     | 0.4.0 | compares on a key's last change, including its deletion |
@@ -26,8 +26,8 @@ Rules for changing the format of the log, the state, snapshots or peer messages:
   the table.
 - A change that an older release safely ignores, such as a new protobuf field, needs no level.
 - The level never decreases, and a level's meaning never changes. A node that does not support the cluster's level can't
-  start or join, and peers do not accept its messages.
-- Each format has a version constant next to its code: `PROTOCOL_VERSION` for peer messages, `BATCH_VERSION` for
+  join or open data at that level, and peers at that level reject its messages.
+- Format version constants are next to their code, such as `PROTOCOL_VERSION` for peer messages, `BATCH_VERSION` for
   commands, `CONF_CHANGE_VERSION`, `MEMBERS_VERSION`, `SESSION_VERSION`, `USERS_VERSION`, `ROLLING_HASH_VERSION`, and
   `FORMAT_VERSION` for the state, snapshots, data directories with their log, and backups. On an unknown version, a node
   stops or rejects the input, and keeps its data. Exceptions include these: all members of a release ignore membership
@@ -53,10 +53,10 @@ LEVEL_OF_BOUNDED_TRANSACTIONS: Final = 3
 """Limits on how much data a transaction compares or retains."""
 
 LEVEL_OF_NEW_HISTORIES: Final = 3
-"""The command that raises the revision, in a restore or a recovery."""
+"""The command that raises the revision, for example in a restore or a recovery."""
 
 LEVEL_OF_RENEWALS: Final = 3
-"""An auth change never shortens a token's lifetime."""
+"""Replicas ignore a token renewal whose expiry time is earlier than the stored one."""
 
 LEVEL_OF_TIMELINE: Final = 3
 """The command that timestamps a revision."""
