@@ -118,7 +118,8 @@ def undo(
 
     By default, the command prints the changes, asks for confirmation, and applies them as one new revision, which you
     can also undo. If one of the keys has a conflicting change, the command reports that key and changes nothing; see
-    --skip-changed. Keys with leases are skipped. With --key-by-key, each key is reverted separately.
+    --skip-changed. Keys with leases are skipped. With --key-by-key, each key is reverted separately, so a concurrent
+    write can leave the undo incomplete.
     """
     if skip_changed and revision is None:
         raise click.UsageError("--skip-changed needs REVISION: --prefix and --to revert all newer changes")

@@ -149,7 +149,7 @@ class OwnBytes:
         self._change(more)
 
     def note_rest(self, count: int) -> None:
-        """Hold the bytes that are deferred to a later time slice. A count of 0 releases them."""
+        """Set the number of input bytes buffered for later parsing, which count toward the memory limit."""
         more, self._rest = count - self._rest, count
         self._change(more)
 

@@ -1,17 +1,16 @@
-"""Checks that the state and the log in a data directory belong together.
+"""Validation that a data directory's state database and Raft log come from the same cluster.
 
-A state can be intact and still come from another cluster, because operators copy `kv/` or restore parts of a directory.
-Index and term prove little, since clusters use the same numbers. But instance ids are random, and a state records those
-of its members. So a state that contains this directory's instance id is assumed to be from the same cluster.
+They can mismatch if an operator copies `kv/` or restores part of a directory. Indexes and terms are not unique across
+clusters, so the check uses random instance ids: the database's membership should include this directory's instance id.
 
-A new member's state lacks its own instance id at first. Before it opens to clients, the member flushes a state with the
-id and tries to write the `identity-in-state` marker. Startup also tries to write it on finding such a state. With the
-marker, any state next to a compacted log must contain the id. Without it, local data may be inconclusive, in which case
-the peers decide (`meteora.server.start.confirmation`).
+A new member's database does not contain its id yet. Before serving clients, the member flushes the id to the database
+and tries to write the `identity-in-state` marker file. Startup also tries to write the marker if it finds the id. If
+the marker exists and the log is compacted, the id is required. Without the marker, the local check may be inconclusive,
+and the node then verifies the membership with its peers (`meteora.server.start.confirmation`).
 
-Earlier releases write no such marker, and after a crash an open member's admission may be only in the log. Releases up
-to 0.4.0 also neither mark new members nor write `promises`. Startup tries to create that file, after marking the member
-as new if its replayed state lacks its instance id.
+Earlier releases don't write the marker, and after a crash the id may be only in the log, even if the member has served
+clients. Releases up to 0.4.0 also neither mark new members nor write the `promises` file. Startup tries to create that
+file, after marking the member as new if the database still lacks its id after log replay.
 """
 
 from collections.abc import Iterable

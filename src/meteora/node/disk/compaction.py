@@ -15,7 +15,7 @@ from meteora.state.database import StateDatabase
 from meteora.storage.raft_log import RaftLog
 
 KEPT_FLUSHES: Final = 8
-"""The number of recent state flushes to which catch-up entries are limited, because entries can be large."""
+"""Log retention limit for slow followers, in state flushes. An entry count alone would not bound disk usage."""
 
 LOG_BYTES_PER_FLUSH: Final = 64 * 1024 * 1024
 """Bytes written to the log that also trigger a state flush. Even the smallest log write uses 4 KiB."""
