@@ -85,7 +85,7 @@ class Revisions(NamedTuple):
 
     latest: int
     compacted: int
-    """The oldest revision that can be read, or 0 if nothing has been compacted."""
+    """The oldest revision that can be read, or 0 if the history is complete. A converted store starts compacted."""
 
 
 class HistorySize(NamedTuple):
