@@ -111,7 +111,7 @@ class Client:
         self._users = [asyncio.ensure_future(self._work()) for _ in range(users)]
 
     async def stop(self) -> None:
-        """Stop all users, and wait for their last operations."""
+        """Stop all worker tasks, and wait for their last operations."""
         self._is_stopping = True
         await asyncio.gather(*self._users)
 

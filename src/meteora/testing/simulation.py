@@ -56,7 +56,7 @@ UPGRADE_SECONDS = 2.0
 """Maximum pause after each machine in the rolling upgrade, in seconds."""
 
 DISASTER_SECONDS = (3.0, 15.0)
-"""Range of the random seconds of faults before a disaster. The run's remaining time caps the result."""
+"""Minimum and maximum seconds of fault injection before a disaster, capped by the run's remaining time."""
 
 ASK_SECONDS = 0.2
 """Seconds between checks for stale leaders, and the timeout of a read from one."""

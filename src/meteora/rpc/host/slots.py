@@ -7,7 +7,7 @@ from meteora.http2.server import MAX_STREAMS
 from meteora.rpc.host.remote import Remote
 
 Scope = str | tuple[str, int] | None
-"""The scope of a limit: a phrase that describes the calls sharing it, or their connection's address."""
+"""The key of a concurrency limit: a label such as "on this node", or a connection's address."""
 
 
 def slots_of(remote: Remote, bounds: Bounds) -> list[tuple[Scope, int]]:

@@ -85,7 +85,7 @@ class _Waiting:
 
 
 class Grouping:
-    """The queue and writer of one node's changes. Cancelling a caller does not cancel a group in flight."""
+    """A group commit queue for auth changes. Cancelling a caller does not cancel a group in flight."""
 
     def __init__(self, node: Node, turn: OwnTurn) -> None:
         self._node = node
