@@ -82,7 +82,7 @@ def move(source: Path, target: Path) -> None:
 
 def sync_directory(path: Path) -> None:
     """Fsync a directory to make its entries durable. Raises `OSError`."""
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)  # type: ignore[attr-defined, unused-ignore]  # Unix only
     try:
         _sync(descriptor)
     finally:
