@@ -247,7 +247,7 @@ def test_no_empty_cluster_forms_after_a_failed_restore(cluster: Cluster) -> None
     cluster.run("docker compose down --volumes")
     cluster.fails("./volumes.sh restore missing.backup")
     cluster.run("docker compose up --detach")
-    cluster.wait_for("docker compose logs meteora-1 | grep 'founds no empty cluster'")
+    cluster.wait_for("docker compose logs meteora-1 | grep 'will not bootstrap an empty cluster'")
 
 
 def test_backup_file_restores_after_all_volumes_are_lost(cluster: Cluster) -> None:
