@@ -186,7 +186,8 @@ def print_in_fork(*expressions):
         try:
             print(eval(each), flush=True)
         except Exception as error:
-            print("refused" if "forked" in str(error) else repr(error), flush=True)
+            is_refusal = "the process that forked this one" in str(error) or "still starting when" in str(error)
+            print("refused" if is_refusal else repr(error), flush=True)
     os._exit(0)
 """
 

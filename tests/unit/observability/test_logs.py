@@ -247,6 +247,7 @@ async def main():
             await channel.unary_unary("/any/Method")(b"", timeout=30)
         except grpc.aio.AioRpcError as error:
             # The status varies: gRPC occasionally holds the call until its deadline.
+            assert error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED), error
             assert not server.is_serving(), error
 
 asyncio.run(main())

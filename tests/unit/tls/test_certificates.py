@@ -23,8 +23,6 @@ from meteora.tls.self_signed import self_signed_files
 from tests.certificates import LATER, LONG_AGO, SOON, YESTERDAY, Authority
 from tests.polling import until
 
-PATIENCE_SECONDS = 20.0
-
 
 @pytest.fixture
 def authority(tmp_path: Path) -> Authority:
